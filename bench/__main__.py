@@ -33,19 +33,41 @@ SUBJECTS = {
     "acp": "queueing, goodput and fairness at a bottleneck, congestion prevention on and off",
     "pba": "bandwidth prediction on recorded links, versus AR(10), RLS, EWMA and the last value",
 }
+MODULES = {
+    "boot": "boot.ready",
+    "parallel": "boot.parallel",
+    "stress": "boot.stress",
+    "compare": "boot.compare",
+    "cluster": "backends.cluster",
+    "failover": "backends.failover",
+    "database": "backends.database",
+    "cache": "backends.cache",
+    "amst": "amst.loopback",
+    "amst-files": "amst.files",
+    "amst-wan": "amst.wan",
+    "api": "api.calls",
+    "state": "state.throughput",
+    "hde": "hde.adaptive",
+    "acp": "acp.bottleneck",
+    "pba": "pba.accuracy",
+    "vm": "vm.lifecycle",
+    "create": "vm.create",
+    "migrate": "vm.migrate",
+    "place": "vm.place",
+}
 
 
-def _module(subject: str) -> ModuleType:
-    return importlib.import_module(f"bench.{subject.replace('-', '_')}")
+def _import_subject(subject: str) -> ModuleType:
+    return importlib.import_module(f"bench.{MODULES[subject]}")
 
 
-def parser() -> argparse.ArgumentParser:
+def build_parser() -> argparse.ArgumentParser:
     result = argparse.ArgumentParser(
         prog="python -m bench", description="Measure NovaCron.", allow_abbrev=False
     )
     subjects = result.add_subparsers(dest="subject", required=True, metavar="SUBJECT")
-    for name, words in SUBJECTS.items():
-        subject = subjects.add_parser(name, help=words, description=words, allow_abbrev=False)
+    for name, summary in SUBJECTS.items():
+        subject = subjects.add_parser(name, help=summary, description=summary, allow_abbrev=False)
         subject.add_argument("--json", action="store_true", help="print only the JSON result")
         subject.add_argument(
             "--plot", metavar="FILE", type=Path, help="plot the result (.png or .svg)"
@@ -53,22 +75,22 @@ def parser() -> argparse.ArgumentParser:
         subject.add_argument(
             "--save", metavar="FILE", type=Path, help="also write the JSON result to FILE"
         )
-        module = _module(name)
+        module = _import_subject(name)
         module.add_arguments(subject)
     return result
 
 
 def main(arguments: list[str] | None = None) -> int:
-    args = parser().parse_args(arguments)
-    module = _module(args.subject)
-    from bench.harness import BenchError, environment
+    args = build_parser().parse_args(arguments)
+    module = _import_subject(args.subject)
+    from bench.harness import BenchError, describe_environment
 
     try:
         result: dict[str, Any] = module.measure(args)
     except BenchError as exc:
         sys.stderr.write(f"bench {args.subject}: {exc}\n")
         return 1
-    result["environment"] = environment()
+    result["environment"] = describe_environment()
     text = json.dumps(result, indent=2)
     if args.save is not None:
         args.save.write_text(text + "\n")

@@ -20,7 +20,7 @@ from typing import Any
 
 from bench.harness import BenchError
 
-DEADLINE = 300.0
+TIMEOUT_SECONDS = 300.0
 """Generous, to allow for a heavily loaded host."""
 
 _FLAGS = (
@@ -32,7 +32,7 @@ _FLAGS = (
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
 )
 _KEYS = {"Enter": (13, "\r"), "Tab": (9, ""), "Escape": (27, ""), "/": (191, "/"), "]": (221, "")}
-_IN_FRONT = "(document.querySelector('dialog[open]') ?? document.querySelector({!r}))"
+_ACTIVE_SCOPE = "(document.querySelector('dialog[open]') ?? document.querySelector({!r}))"
 
 
 class Browser:
@@ -45,25 +45,25 @@ class Browser:
         self._session: dict[str, str] = {}
         self.faults: list[str] = []
         """Uncaught exceptions and security policy violations."""
-        target = self.ask("Target.createTarget", url="about:blank")
-        self._session = self.ask("Target.attachToTarget", **target, flatten=True)
+        target = self.send_command("Target.createTarget", url="about:blank")
+        self._session = self.send_command("Target.attachToTarget", **target, flatten=True)
         for domain in ("Runtime", "Log", "Page"):
-            self.ask(f"{domain}.enable")
+            self.send_command(f"{domain}.enable")
         self.resize(1280, 800)
 
-    def ask(self, method: str, **params: Any) -> Any:
+    def send_command(self, method: str, **params: Any) -> Any:
         number = next(self._numbers)
         request = {"id": number, "method": method, "params": params, **self._session}
         self._pipe.sendall(json.dumps(request).encode() + b"\0")
-        while (message := self._next()).get("id") != number:
-            told = message.get("params", {})
-            if "exceptionDetails" in told or told.get("entry", {}).get("source") == "security":
-                self.faults.append(json.dumps(told))
+        while (message := self._read_message()).get("id") != number:
+            event = message.get("params", {})
+            if "exceptionDetails" in event or event.get("entry", {}).get("source") == "security":
+                self.faults.append(json.dumps(event))
         if "error" in message:
             raise BenchError(f"{method}: {message['error']}")
         return message["result"]
 
-    def _next(self) -> Any:
+    def _read_message(self) -> Any:
         while b"\0" not in self._received:
             if not (more := self._pipe.recv(1 << 20)):
                 raise BenchError("chromium-headless-shell exited or is not installed")
@@ -71,8 +71,8 @@ class Browser:
         message, _, self._received = self._received.partition(b"\0")
         return json.loads(message)
 
-    def run(self, script: str) -> Any:
-        done = self.ask(
+    def evaluate(self, script: str) -> Any:
+        done = self.send_command(
             "Runtime.evaluate", expression=script, returnByValue=True, awaitPromise=True
         )
         if "exceptionDetails" in done:
@@ -81,28 +81,28 @@ class Browser:
 
     def wait(self, script: str) -> Any:
         """Poll the JavaScript expression *script* until it is truthy, and return its value."""
-        give_up = time.monotonic() + DEADLINE
-        while time.monotonic() < give_up and not self.faults:
+        deadline = time.monotonic() + TIMEOUT_SECONDS
+        while time.monotonic() < deadline and not self.faults:
             with contextlib.suppress(BenchError):  # The element may not exist yet.
-                if found := self.run(script):
+                if found := self.evaluate(script):
                     return found
             time.sleep(0.1)
         raise BenchError(f"page condition not met: {script}\n{self.faults}\n{self.text()}")
 
     def open(self, url: str) -> None:
-        self.ask("Page.navigate", url=url)
+        self.send_command("Page.navigate", url=url)
 
     def text(self, within: str = "body") -> str:
-        return str(self.run(f"document.querySelector({within!r}).innerText"))
+        return str(self.evaluate(f"document.querySelector({within!r}).innerText"))
 
-    def see(self, text: str, within: str = "body") -> None:
+    def wait_for_text(self, text: str, within: str = "body") -> None:
         shown = rf"document.querySelector({within!r}).innerText.replace(/\s+/g, ' ')"
         self.wait(f"{shown}.includes({json.dumps(text)})")
 
     def click(self, text: str, within: str = "body") -> None:
         """Click the control with this text or label, once nothing covers it."""
         x, y = self.wait(f"""{{
-            const found = [...{_IN_FRONT.format(within)}.querySelectorAll('a, button, summary, input')]
+            const found = [...{_ACTIVE_SCOPE.format(within)}.querySelectorAll('a, button, summary, input')]
                 .find(one => (one.ariaLabel ?? one.innerText) === {text!r} && !one.disabled);
             found.scrollIntoView({{block: 'center'}});
             const box = found.getBoundingClientRect();
@@ -110,36 +110,40 @@ class Browser:
             found.contains(document.elementFromPoint(...at)) && at
         }}""")
         for type in ("mousePressed", "mouseReleased"):
-            self.ask("Input.dispatchMouseEvent", type=type, x=x, y=y, button="left", clickCount=1)
+            self.send_command(
+                "Input.dispatchMouseEvent", type=type, x=x, y=y, button="left", clickCount=1
+            )
 
     def fill(self, label: str, value: str | Path | bool) -> None:
         """Set the form field (text, select, checkbox or file) whose label starts with *label*."""
-        field = f"""[...{_IN_FRONT.format("body")}.querySelectorAll('label')]
+        field = f"""[...{_ACTIVE_SCOPE.format("body")}.querySelectorAll('label')]
             .find(one => one.textContent.startsWith({label!r})).control"""
         tag = self.wait(f"{field}.localName")
         if isinstance(value, Path):
-            handle = self.ask("Runtime.evaluate", expression=field)["result"]["objectId"]
-            self.ask("DOM.setFileInputFiles", files=[str(value)], objectId=handle)
+            handle = self.send_command("Runtime.evaluate", expression=field)["result"]["objectId"]
+            self.send_command("DOM.setFileInputFiles", files=[str(value)], objectId=handle)
         elif isinstance(value, bool):
-            self.run(f"{field}.checked = {json.dumps(value)}")
+            self.evaluate(f"{field}.checked = {json.dumps(value)}")
         elif tag == "select":
-            self.run(f"[...{field}].find(one => one.text.startsWith({value!r})).selected = true")
+            self.evaluate(
+                f"[...{field}].find(one => one.text.startsWith({value!r})).selected = true"
+            )
         else:
-            self.run(f"{field}.focus(); document.activeElement.select()")
+            self.evaluate(f"{field}.focus(); document.activeElement.select()")
             self.type(value)
 
     def type(self, text: str) -> None:
-        self.ask("Input.insertText", text=text)
+        self.send_command("Input.insertText", text=text)
 
     def press(self, key: str, *, control: bool = False) -> None:
         code, text = _KEYS[key]
         event = {"key": key, "windowsVirtualKeyCode": code, "modifiers": 2 * control}
-        self.ask("Input.dispatchKeyEvent", type="keyDown", text=text, **event)
-        self.ask("Input.dispatchKeyEvent", type="keyUp", **event)
+        self.send_command("Input.dispatchKeyEvent", type="keyDown", text=text, **event)
+        self.send_command("Input.dispatchKeyEvent", type="keyUp", **event)
 
-    def pretend(self, path: str, answer: object) -> None:
+    def mock_response(self, path: str, answer: object) -> None:
         """Make the page's requests to *path* return *answer*, for states that are slow to set up."""
-        self.run(f"""{{
+        self.evaluate(f"""{{
             const real = fetch, answer = {json.dumps(json.dumps(answer))};
             fetch = async (url, more) => url.includes({path!r}) ? new Response(answer) : real(url, more);
         }}""")
@@ -148,23 +152,23 @@ class Browser:
         self.open(url)
         self.fill("Token", token)
         self.press("Enter")
-        self.see("Nodes up")
+        self.wait_for_text("Nodes up")
 
     def resize(self, width: int, height: int, scheme: str = "light") -> None:
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
-        self.ask("Emulation.setDeviceMetricsOverride", **size)
+        self.send_command("Emulation.setDeviceMetricsOverride", **size)
         preferred = {"name": "prefers-color-scheme", "value": scheme}
-        self.ask("Emulation.setEmulatedMedia", features=[preferred])
+        self.send_command("Emulation.setEmulatedMedia", features=[preferred])
 
     def screenshot(self) -> bytes:
-        return base64.b64decode(self.ask("Page.captureScreenshot")["data"])
+        return base64.b64decode(self.send_command("Page.captureScreenshot")["data"])
 
 
 @contextlib.contextmanager
-def chromium(folder: Path) -> Iterator[Browser]:
+def launch_chromium(folder: Path) -> Iterator[Browser]:
     """Run a browser that stores its profile in *folder* and can reach only 127.0.0.1."""
     ours, theirs = socket.socketpair()
-    ours.settimeout(DEADLINE)
+    ours.settimeout(TIMEOUT_SECONDS)
     start = 'exec chromium-headless-shell "$@" 3<&0 4<&0 </dev/null >/dev/null'
     # Chromium refuses to start as root unless the sandbox is disabled.
     flags = (*_FLAGS, "--no-sandbox") if os.geteuid() == 0 else _FLAGS
@@ -182,8 +186,8 @@ def chromium(folder: Path) -> Iterator[Browser]:
             try:
                 browser = Browser(ours)
             except (BenchError, ConnectionError) as error:
-                said = log.read_text(errors="replace")[:2000]
-                raise BenchError(f"chromium-headless-shell did not start: {said}") from error
+                output = log.read_text(errors="replace")[:2000]
+                raise BenchError(f"chromium-headless-shell did not start: {output}") from error
             yield browser
         finally:
             os.killpg(process.pid, signal.SIGKILL)

@@ -38,7 +38,7 @@ def percentiles(values: Sequence[float], digits: int = 6) -> Figures:
     return {f"p{share}": round(percentile(values, share / 100), digits) for share in (50, 95, 99)}
 
 
-def interleaved(
+def run_interleaved(
     subjects: Sequence[Callable[[], None]],
     runs: int,
     warm_up: int = 2,
@@ -67,7 +67,7 @@ def child_environment(**variables: str) -> dict[str, str]:
     return kept | variables
 
 
-def python(*arguments: str) -> list[str]:
+def python_command(*arguments: str) -> list[str]:
     return [sys.executable, *arguments]
 
 
@@ -78,7 +78,7 @@ def run_worker(module: str, request: object, *, timeout: float) -> Any:
     """
     try:
         result = subprocess.run(
-            python("-m", module),
+            python_command("-m", module),
             input=json.dumps(request),
             capture_output=True,
             text=True,
@@ -96,7 +96,7 @@ def run_worker(module: str, request: object, *, timeout: float) -> Any:
         raise BenchError(f"{module} did not print JSON") from exc
 
 
-def environment() -> dict[str, Any]:
+def describe_environment() -> dict[str, Any]:
     """Return the commit and host details to record with a benchmark's results."""
     return {
         "commit": _git("rev-parse", "HEAD"),
@@ -131,7 +131,7 @@ def _cpu_model() -> str:
     return platform.machine()
 
 
-def say(words: str) -> None:
+def print_progress(text: str) -> None:
     """Write progress to standard error, leaving standard output for the results."""
-    sys.stderr.write(words)
+    sys.stderr.write(text)
     sys.stderr.flush()

@@ -23,11 +23,11 @@ from bench.harness import BenchError, child_environment
 GIB = 1024**3
 _POLL_SECONDS = 0.002
 _FIRST_PORT, _LAST_PORT = 10_000, 32_000
-_told_ports: set[int] = set()
+_allocated_ports: set[int] = set()
 
 
 @dataclass(frozen=True, slots=True)
-class Finished:
+class ProcessResult:
     output: str
     seconds: float
     """From just before the fork to the exit."""
@@ -35,7 +35,7 @@ class Finished:
     """User and system time, including the children it waited for."""
 
 
-def program(name: str, package: str) -> str:
+def find_program(name: str, package: str) -> str:
     """Return the path of executable *name*, or raise BenchError naming Debian's *package*."""
     found = shutil.which(name)
     if found is None:
@@ -58,7 +58,7 @@ def free_port(address: str = "127.0.0.1") -> int:
     while True:
         # Not `random`: tests seed it identically in every process.
         port = _FIRST_PORT + secrets.randbelow(_LAST_PORT - _FIRST_PORT)
-        if port in _told_ports:
+        if port in _allocated_ports:
             continue
         with socket.socket() as listener:
             try:
@@ -67,11 +67,11 @@ def free_port(address: str = "127.0.0.1") -> int:
                 if error.errno != errno.EADDRINUSE:
                     raise
                 continue
-        _told_ports.add(port)
+        _allocated_ports.add(port)
         return port
 
 
-class Measured:
+class MeasuredProcess:
     """A timed process in its own process group; as a context manager, kills the group on exit.
 
     *prefix* is prepended to the command, e.g. to run it in another network namespace.
@@ -83,7 +83,7 @@ class Measured:
         # A file, because an unread pipe would block the process being measured.
         self._output = tempfile.TemporaryFile()  # noqa: SIM115  (closed in __exit__)
         self._began = time.monotonic()
-        self._finished: Finished | None = None
+        self._finished: ProcessResult | None = None
         try:
             self._process = subprocess.Popen(
                 self.argv,
@@ -116,35 +116,35 @@ class Measured:
             os.killpg(self._process.pid, signal.SIGKILL)
             self._reap()
 
-    def _reap(self) -> Finished:
+    def _reap(self) -> ProcessResult:
         _, status, usage = os.wait4(self._process.pid, 0)
         seconds = time.monotonic() - self._began
         self._process.returncode = os.waitstatus_to_exitcode(status)
-        self._finished = Finished(self.output(), seconds, usage.ru_utime + usage.ru_stime)
+        self._finished = ProcessResult(self.output(), seconds, usage.ru_utime + usage.ru_stime)
         return self._finished
 
     def output(self) -> str:
         """Return the process's output so far."""
         return os.pread(self._output.fileno(), 1 << 24, 0).decode(errors="replace")
 
-    def wait(self, timeout: float, *, successful: bool = True) -> Finished:
+    def wait(self, timeout: float, *, successful: bool = True) -> ProcessResult:
         """Wait for the process to exit and return its measurements.
 
         Raises:
           BenchError: it took more than *timeout* seconds, or failed (if *successful*).
         """
-        ready = self._finished is not None or self.ended(timeout)
+        ready = self._finished is not None or self.wait_exited(timeout)
         if not ready:
             self.kill()
-            raise BenchError(f"{self._name} timed out after {timeout:g} s:\n{self._last_words}")
+            raise BenchError(f"{self._name} timed out after {timeout:g} s:\n{self._output_tail}")
         finished = self._finished or self._reap()
         if successful and self._process.returncode != 0:
             raise BenchError(
-                f"{self._name} failed ({self._process.returncode}):\n{self._last_words}"
+                f"{self._name} failed ({self._process.returncode}):\n{self._output_tail}"
             )
         return finished
 
-    def stop(self, timeout: float) -> Finished:
+    def stop(self, timeout: float) -> ProcessResult:
         """Send SIGTERM, wait for the process to exit and return its measurements."""
         if self._finished is None:
             self._process.send_signal(signal.SIGTERM)
@@ -152,25 +152,25 @@ class Measured:
 
     def wait_output(self, word: str, timeout: float) -> str:
         """Wait for the process to print *word* and return its output, or raise BenchError."""
-        give_up = time.monotonic() + timeout
-        while word not in (said := self.output()):
-            if self.ended(_POLL_SECONDS) or time.monotonic() > give_up:
-                raise BenchError(f"{self._name} did not print {word!r}:\n{self._last_words}")
-        return said
+        deadline = time.monotonic() + timeout
+        while word not in (output := self.output()):
+            if self.wait_exited(_POLL_SECONDS) or time.monotonic() > deadline:
+                raise BenchError(f"{self._name} did not print {word!r}:\n{self._output_tail}")
+        return output
 
-    def wait_childless(self, timeout: float) -> None:
+    def wait_children_reaped(self, timeout: float) -> None:
         """Wait until the process has reaped its children, so that their CPU time counts.
 
         Raises BenchError after *timeout* seconds.
         """
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children")
-        give_up = time.monotonic() + timeout
+        deadline = time.monotonic() + timeout
         while children.read_text():
-            if time.monotonic() > give_up:
-                raise BenchError(f"{self._name} still has a child process:\n{self._last_words}")
+            if time.monotonic() > deadline:
+                raise BenchError(f"{self._name} still has a child process:\n{self._output_tail}")
             time.sleep(_POLL_SECONDS)
 
-    def ended(self, timeout: float = 0.0) -> bool:
+    def wait_exited(self, timeout: float = 0.0) -> bool:
         """Return whether the process exits within *timeout* seconds."""
         descriptor = os.pidfd_open(self._process.pid)
         try:
@@ -183,5 +183,5 @@ class Measured:
         return " ".join(self.argv)
 
     @property
-    def _last_words(self) -> str:
+    def _output_tail(self) -> str:
         return self.output()[-2000:]

@@ -17,12 +17,12 @@ class Series:
             self._values.setdefault((name, subject), []).append(value)
 
     def median(self, name: str, subject: object) -> float:
-        return percentile(self._measured(name, subject), 0.5)
+        return percentile(self._after_warm_up(name, subject), 0.5)
 
     def iqr(self, name: str, subject: object) -> float:
         """Return the interquartile range of the values."""
-        values = self._measured(name, subject)
+        values = self._after_warm_up(name, subject)
         return percentile(values, 0.75) - percentile(values, 0.25)
 
-    def _measured(self, name: str, subject: object) -> list[float]:
+    def _after_warm_up(self, name: str, subject: object) -> list[float]:
         return self._values[name, subject][self._warm_up :]

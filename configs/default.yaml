@@ -2,24 +2,24 @@
 # A node needs no file at all. Copy the keys you change, not the whole file: what a file sets
 # wins over the profile of dwcp.mode.
 
-# The node itself.
+# The node's identity, data directory and logging.
 system:
-  # Node UUID to adopt at the first boot. Later boots use the stored identity and refuse
-  # another.
+  # Node UUID to adopt at the first boot. Later boots use the stored identity and reject a
+  # different UUID.
   # Accepts a UUID in lower case, or null.
   node_id: null
-  # What people call the node; others can be told to reach it by that. Unset: the host name.
+  # The node's name, by which it can be addressed. Unset: the host name.
   # Accepts 1 to 63 letters, digits, dots, hyphens and underscores, or null.
   name: null
-  # Directory of everything the node keeps. Unset: /var/lib/novacron for root, else
+  # Directory for all of the node's data. Unset: /var/lib/novacron for root, otherwise
   # ${XDG_DATA_HOME:-~/.local/share}/novacron.
   # Accepts text, or null.
   data_dir: null
-  # Least severe level that is logged. Reloadable with SIGHUP.
+  # Minimum level that is logged. Reloadable with SIGHUP.
   # Accepts one of debug, info, warning, error.
   log_level: info
-  # What standard error gets: console (live view), plain lines, or JSON lines. auto: console on
-  # a terminal, else plain.
+  # Log format on standard error: console (live view), plain lines or JSON lines. auto: console
+  # on a terminal, otherwise plain.
   # Accepts one of auto, console, plain, json.
   log_format: auto
   # Also write JSON lines to log/novacron.log in the data directory.
@@ -28,48 +28,48 @@ system:
   # Rotate the log file at this size, in bytes.
   # Accepts a whole number of bytes (or 64MiB), at least 65536.
   log_file_bytes: 16777216
-  # Rotated log files that are kept.
+  # Number of rotated log files to keep.
   # Accepts a whole number, at least 1 and at most 100.
   log_file_count: 5
 
 # How the node boots, is supervised and stops.
 boot:
-  # dataflow starts a component the moment its last dependency is ready.
+  # Start order of components. dataflow starts each as soon as its dependencies are ready.
   # Accepts one of dataflow, level, sequential.
   schedule: dataflow
-  # Components that may be starting at once.
+  # Maximum components starting concurrently.
   # Accepts a whole number, at least 1 and at most 10000.
   max_concurrency: 64
-  # Component name to class: critical, degraded or warning.
+  # Criticality by component name: critical, degraded or warning.
   # Accepts a mapping of names, each to one of critical, degraded, warning.
   criticality: {}
-  # Component name to seconds one start attempt may take.
+  # Timeout of one start attempt in seconds, by component name.
   # Accepts a mapping of names, each to a number of seconds (or 90s, 5m), greater than 0 and at
   # most 31622400.
   start_timeout: {}
 
-  # How a component's start is tried again after a retryable failure.
+  # How a component's start is retried after a transient failure.
   retry:
-    # Attempts in all, the first included.
+    # Total attempts, including the first.
     # Accepts a whole number, at least 1 and at most 20.
     attempts: 4
     # Seconds before the second attempt.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     delay: 1.0
-    # Each later delay is this many times the one before.
+    # Back-off multiplier for each later delay.
     # Accepts a number, at least 1 and at most 10.
     factor: 2.0
-    # Longest delay, in seconds.
+    # Maximum delay, in seconds.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     max_delay: 30.0
-    # Each delay varies by up to this fraction, either way.
+    # Random variation of each delay, as a fraction.
     # Accepts a number, at least 0 and at most 1.
     jitter: 0.1
-    # Seconds of healthy running after which the delay is the first one again.
+    # Seconds of healthy operation after which the back-off is reset.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     reset_after: 60.0
 
-  # Longest time each phase may take, in seconds; then what is still starting is cancelled.
+  # Deadlines of the boot phases, in seconds. Components still starting are then cancelled.
   deadlines:
     # Deadline of the pre_init phase, in seconds.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
@@ -87,7 +87,7 @@ boot:
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     total: 30.0
 
-  # The three steps of a stop.
+  # Timeouts of the three shutdown steps.
   stop:
     # Seconds for work in flight to finish.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
@@ -95,7 +95,7 @@ boot:
     # Seconds for components to shut down in order.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     cleanup: 10.0
-    # Seconds for cancelled tasks to end before the process exits regardless.
+    # Seconds for cancelled tasks to end before the process is forced to exit.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     force: 5.0
 
@@ -107,52 +107,51 @@ boot:
     # Seconds between deep checks of every component. Reloadable with SIGHUP.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     deep_interval: 30.0
-    # Seconds an answer is reused. Reloadable with SIGHUP.
+    # Seconds to cache a health result. Reloadable with SIGHUP.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     cache: 5.0
-    # Deep checks that must fail in a row before a component counts as failed. Reloadable with
+    # Consecutive failed deep checks after which a component counts as failed. Reloadable with
     # SIGHUP.
     # Accepts a whole number, at least 1 and at most 100.
     failures: 3
-  # Boot reports that are kept for --analyze.
+  # Boot reports to keep for --analyze.
   # Accepts a whole number, at least 1 and at most 1000.
   keep_reports: 10
 
-# The least this host must have.
+# The minimum resources that this host must have.
 resources:
-  # strict halts the boot on a host below the minimum; warn says so and goes on, and auto is the
-  # same.
+  # strict aborts the boot on a host below the minimum; warn and auto log a warning and
+  # continue.
   # Accepts one of auto, strict, warn.
   enforce: auto
   # CPUs, after cgroup limits and affinity.
   # Accepts a whole number, at least 1.
   min_cpus: 4
-  # Memory, after cgroup limits, in bytes. Up to 7 % less passes: firmware and kernel keep that
-  # much of what is installed.
+  # Memory, after cgroup limits, in bytes. Up to 7 % less is accepted, to allow for what
+  # firmware and kernel reserve.
   # Accepts a whole number of bytes (or 64MiB), at least 0.
   min_memory_bytes: 8589934592
-  # Size of the data directory's file system, in bytes. Up to 7 % less passes: file systems keep
-  # that much of their device.
+  # Size of the data directory's file system, in bytes. Up to 7 % less is accepted, to allow for
+  # file system overhead.
   # Accepts a whole number of bytes (or 64MiB), at least 0.
   min_disk_bytes: 107374182400
-  # Free space in the data directory below which the boot always halts, in bytes.
+  # Free space in the data directory below which the boot always aborts, in bytes.
   # Accepts a whole number of bytes (or 64MiB), at least 0.
   min_free_disk_bytes: 67108864
-  # Seconds each environment probe may take before its fact is unknown.
+  # Timeout of each host probe in seconds; its fact is then reported as unknown.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   probe_timeout: 2.0
 
 # Keys, certificates, tokens, audit.
 security:
   # Reference to the master key: file:PATH (file: alone is secrets/master.key in the data
-  # directory, made at the first boot), env:NAME or credential:NAME (systemd), 32 bytes in
-  # base64; or pkcs11:token=TOKEN;object=LABEL, a key that stays in its hardware module (RFC
-  # 7512). To change it, run `novacron keys rotate --master --to REFERENCE` first. Reloadable
-  # with SIGHUP.
+  # directory, created at the first boot), env:NAME or credential:NAME (systemd), 32 bytes in
+  # base64; or pkcs11:token=TOKEN;object=LABEL for a key that stays in an HSM (RFC 7512). To
+  # change it, run `novacron keys rotate --master --to REFERENCE` first. Reloadable with SIGHUP.
   # Accepts a reference: file:PATH, env:NAME, credential:NAME (systemd) or
   # pkcs11:token=…;object=….
   master_key: "file:"
-  # Days after which a new data key is made. Old ones still open old data.
+  # Days after which the data key is rotated. Old keys still decrypt old data.
   # Accepts a whole number of days, at least 1 and at most 3650.
   key_rotation_days: 90
   # Days a node certificate is valid.
@@ -161,90 +160,90 @@ security:
   # Days before its expiry that a certificate is renewed.
   # Accepts a whole number of days, at least 1 and at most 800.
   renew_before_days: 30
-  # Days the node's own certificate authority is valid.
+  # Days for which the node's own CA certificate is valid.
   # Accepts a whole number of days, at least 30 and at most 36500.
   ca_days: 3650
-  # PEM file of an outside authority to trust instead of the node's own. Needs certificate and
+  # PEM file of an external CA to trust instead of the node's own. Requires certificate and
   # private_key.
   # Accepts text, or null.
   ca_certificate: null
-  # PEM file of this node's certificate, issued outside.
+  # PEM file of this node's certificate, from the external CA.
   # Accepts text, or null.
   certificate: null
-  # Reference (file:, env:, credential:) to the private key of certificate.
+  # Reference (file:, env:, credential:) to the certificate's private key.
   # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
   private_key: null
-  # Seconds the clock may be behind the newest time this node has seen before the boot says that
-  # it was set back.
+  # Seconds that the clock may lag the latest time this node has seen before the boot reports
+  # that it was set back.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   clock_tolerance: 300.0
-  # Size at which the audit log is continued in a new file, in bytes.
+  # Size at which the audit log is rotated, in bytes.
   # Accepts a whole number of bytes (or 64MiB), at least 65536.
   audit_max_bytes: 67108864
-  # When the audit log cannot be written: stop refuses changing calls, continue allows them and
-  # says so.
+  # What to do if the audit log cannot be written: stop refuses calls that make changes;
+  # continue allows them and reports the failure.
   # Accepts one of stop, continue.
   audit_on_failure: stop
-  # Path of the shared library of the hardware module that a pkcs11: master key is in.
-  # Reloadable with SIGHUP.
+  # Path of the PKCS #11 library of the HSM that holds a pkcs11: master key. Reloadable with
+  # SIGHUP.
   # Accepts text that matches ^/, or null.
   pkcs11_module: null
-  # Reference (file:, env:, credential:) to the user PIN of its token. Reloadable with SIGHUP.
+  # Reference (file:, env:, credential:) to the user PIN of the PKCS #11 token. Reloadable with
+  # SIGHUP.
   # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
   pkcs11_pin: null
-  # Seconds the module may take for one request, starting it and logging in included. It is
-  # asked at the boot and when the master key changes, never between. Reloadable with SIGHUP.
+  # Timeout of one HSM request in seconds, including start-up and login. The HSM is used only at
+  # boot and when the master key changes. Reloadable with SIGHUP.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   pkcs11_timeout: 10.0
-  # Whether a crash of the node may leave a core dump. It would hold every key in use.
+  # Whether a crash of the node may write a core dump, which would contain all keys in use.
   # Accepts true or false.
   core_dumps: false
-  # Seconds a node goes by what it has read of a token of the cluster: a revocation reaches it
-  # by then at the latest, and while the database is away known tokens work so long.
+  # Seconds for which a node caches a cluster token. It bounds the delay of a revocation, and
+  # how long known tokens work while the database is unavailable.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   cluster_token_seconds: 15.0
-  # Seconds between two anchors of the audit log in the database that the nodes share
-  # (database.engine: postgresql). Whoever has the rights of root on this machine can rewrite
-  # what was recorded since the last one, and nothing before it.
+  # Seconds between audit log anchors in the shared database (database.engine: postgresql). Root
+  # on this host can rewrite records since the last anchor undetected, but none before it.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   audit_anchor_seconds: 300.0
-  # Files of the audit log that stay at most, the newest included; 0 for all. What goes is noted
-  # in the log, which stays verifiable.
+  # Maximum number of audit log files to keep, including the current one; 0 keeps all. Removals
+  # are recorded in the log, which stays verifiable.
   # Accepts a whole number, at least 0 and at most 100000.
   audit_keep_files: 0
-  # Days after its last record that a file of the audit log is removed; 0 for never.
+  # Days after its last record that an audit log file is removed; 0 for never.
   # Accepts a whole number of days, at least 0 and at most 36500.
   audit_keep_days: 0
 
-# Where the node's durable state is kept.
+# Where the node stores its durable state.
 database:
-  # sqlite: a file of this node. postgresql: a server that the nodes of a cluster share.
+  # sqlite: a local file. postgresql: a server shared by the cluster's nodes.
   # Accepts one of sqlite, postgresql.
   engine: sqlite
   # SQLite file. Unset: database/novacron.db in the data directory.
   # Accepts text, or null.
   path: null
-  # Connections that may read at once.
+  # Maximum concurrent read connections.
   # Accepts a whole number, at least 1 and at most 64.
   readers: 4
-  # Seconds to wait for a lock another process holds.
+  # Seconds to wait for another process's lock.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   busy_timeout: 5.0
-  # Seconds a call may take, its wait for a connection included; a statement that runs longer is
-  # interrupted.
+  # Timeout of a call in seconds, including the wait for a connection; a statement that runs
+  # longer is interrupted.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   query_timeout: 30.0
-  # Check of the file at boot.
+  # Integrity check of the SQLite file at boot.
   # Accepts one of quick, full, off.
   integrity_check: quick
-  # Copies made before a migration that are kept.
+  # Number of pre-migration backups to keep.
   # Accepts a whole number, at least 0 and at most 100.
   backups: 3
 
-  # The PostgreSQL that the nodes of a cluster share.
+  # The PostgreSQL database shared by the cluster's nodes.
   postgresql:
-    # host:port of each server, or the absolute directory of a Unix socket. Of several the one
-    # that takes changes is used; where more than one does, the one that was promoted last.
+    # host:port of each server, or the absolute directory of a Unix socket. The writable server
+    # is used; if several are writable, the most recently promoted one.
     # Accepts a list in brackets, each text, at most 16 of them.
     hosts: ["127.0.0.1:5432"]
     # Name of the database on the server.
@@ -253,39 +252,39 @@ database:
     # Role to log in as.
     # Accepts text.
     user: novacron
-    # Reference (file:, env:, credential:) to the role's password. Read at each new connection.
-    # Unset: none is sent; log in by certificate, or as the system's user by a Unix socket.
+    # Reference (file:, env:, credential:) to the role's password, read for each new connection.
+    # Unset: no password is sent; use a client certificate, or peer authentication on a Unix
+    # socket.
     # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
     password: null
-    # verify-full: the server's certificate must name the host. verify-ca: an authority is
-    # enough. off: in the clear, only to this machine unless plaintext is on. A Unix socket has
-    # no TLS.
+    # verify-full: verify the server's certificate and host name. verify-ca: verify only the
+    # issuing CA. off: unencrypted, and only to this host unless plaintext is on. Unix sockets
+    # never use TLS.
     # Accepts one of verify-full, verify-ca, off.
     tls: verify-full
-    # Allow tls off to other machines. Everything can be read and changed on the way.
+    # Allow tls off for remote servers. All traffic can then be read and modified in transit.
     # Accepts true or false.
     plaintext: false
-    # PEM file of the authority that issues the server's certificate. Unset: those the system
-    # trusts.
+    # PEM file of the CA that issues the server's certificate. Unset: the system's trust store.
     # Accepts text, or null.
     ca_certificate: null
-    # PEM file of this node's certificate for the server; saves a round trip against a password.
+    # PEM file of this node's client certificate; saves a round trip compared with a password.
     # Accepts text, or null.
     certificate: null
-    # Reference (file:, env:, credential:) to the private key of certificate.
+    # Reference (file:, env:, credential:) to the client certificate's private key.
     # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
     private_key: null
-    # Connections that are kept open though idle.
+    # Idle connections to keep open.
     # Accepts a whole number, at least 0 and at most 1000.
     pool_min: 2
-    # Most connections of this node; the server bounds all nodes'.
+    # Maximum connections from this node; the server limits the total.
     # Accepts a whole number, at least 2 and at most 1000.
     pool_max: 8
-    # Seconds a new connection to one server may take, TLS and login included.
+    # Timeout in seconds for connecting to one server, including TLS and login.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     connect_timeout: 5.0
-    # Seconds that what is safe to repeat is repeated after a conflict between transactions or a
-    # lost connection. 0: never.
+    # Seconds to keep retrying operations that are safe to repeat, after a transaction conflict
+    # or lost connection. 0: never retry.
     # Accepts a number of seconds (or 90s, 5m), at least 0 and at most 3600.
     retry_for: 5.0
     # Seconds to wait for another node that is migrating the schema.
@@ -297,17 +296,17 @@ cache:
   # Memory for cached values, in bytes.
   # Accepts a whole number of bytes (or 64MiB), at least 1024.
   max_bytes: 67108864
-  # Seconds an entry lives unless its writer says otherwise.
+  # Default lifetime of an entry, in seconds.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   ttl: 300.0
-  # Where values are kept. memory: in this process alone. redis: in a Redis the nodes share,
-  # with this process's memory before it.
+  # Where values are cached. memory: in this process only. redis: in a shared Redis server,
+  # behind an in-process cache.
   # Accepts one of memory, redis.
   engine: memory
 
-  # The Redis that the nodes of a cluster share; used where cache.engine is redis.
+  # The Redis server shared by the cluster's nodes; used if cache.engine is redis.
   redis:
-    # host:port of the server. The host is the name its certificate must have.
+    # host:port of the server. The host must match the server's certificate.
     # Accepts host:port, or [address]:port for IPv6.
     address: "127.0.0.1:6379"
     # ACL user to log in as. Unset: the default user.
@@ -319,33 +318,33 @@ cache:
     # Number of the logical database.
     # Accepts a whole number, at least 0 and at most 1000000.
     database: 0
-    # verify-full: TLS, with the server's certificate and name checked. off: in the clear,
-    # password included.
+    # verify-full: TLS, verifying the server's certificate and name. off: unencrypted, including
+    # the password.
     # Accepts one of verify-full, off.
     tls: verify-full
-    # PEM file of the authorities that may have issued the server's certificate. Unset: those
-    # the operating system trusts.
+    # PEM file of the CAs that may issue the server's certificate. Unset: the system's trust
+    # store.
     # Accepts text, or null.
     ca_certificate: null
-    # PEM file of a client certificate. Needs private_key.
+    # PEM file of a client certificate. Requires private_key.
     # Accepts text, or null.
     certificate: null
-    # Reference (file:, env:, credential:) to the private key of certificate.
+    # Reference (file:, env:, credential:) to the client certificate's private key.
     # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
     private_key: null
-    # What every key and channel of this cluster begins with. Unset: novacron: and 16 digits of
-    # the hash of the cluster's first authority.
+    # Prefix of this cluster's keys and channels. Unset: novacron: followed by 16 digits of the
+    # hash of the cluster's first CA.
     # Accepts visible ASCII characters, at most 128.
     prefix: null
-    # Seconds after which no node serves a value any more, from when it began to be made: what
-    # another node replaced is gone by then, whatever happens to servers, connections and
-    # messages. The same on all nodes.
+    # Maximum age in seconds of a served value, counted from when its computation began. It
+    # bounds staleness after an update, even if servers, connections or messages fail. Must be
+    # the same on all nodes.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     max_staleness: 2.0
-    # Seconds one call may take; then it counts as a miss.
+    # Seconds before a call times out as a cache miss.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     timeout: 0.5
-    # Seconds in which a connection must be ready for use.
+    # Timeout for connecting, in seconds.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     connect_timeout: 1.0
 
@@ -354,19 +353,19 @@ network:
   # Address the peer listener binds.
   # Accepts text.
   listen_address: "127.0.0.1"
-  # Port of the peer listener; 0 takes a free one.
+  # Port of the peer listener; 0 picks a free port.
   # Accepts a whole number, at least 0 and at most 65535.
   port: 7401
-  # host:port other nodes reach this one at. Unset: the bound address.
+  # host:port at which peers reach this node. Unset: the bound address.
   # Accepts text, or null.
   advertise_address: null
-  # host:port of peers to hold sessions with.
+  # host:port of peers to stay connected to.
   # Accepts a list in brackets, each text, at most 1024 of them.
   seeds: []
-  # Sessions at once; past it new connections wait in the kernel's backlog.
+  # Maximum concurrent sessions; further connections wait in the kernel's backlog.
   # Accepts a whole number, at least 1 and at most 1000000.
   max_connections: 10000
-  # Sessions at once from one address.
+  # Maximum concurrent sessions from one address.
   # Accepts a whole number, at least 1 and at most 100000.
   max_connections_per_peer: 16
   # Seconds for TLS and the protocol handshake.
@@ -378,7 +377,7 @@ network:
   # Seconds between pings.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   ping_interval: 5.0
-  # Seconds for a TCP connection to a seed.
+  # Seconds allowed to connect to a seed.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   connect_timeout: 10.0
   # Largest control frame, in bytes.
@@ -387,143 +386,138 @@ network:
 
 # The distributed WAN communication protocol.
 dwcp:
-  # Network mode. auto measures it and uses the defaults; any other is forced, and names the
-  # profile whose values replace the defaults.
+  # Network mode. auto detects it and uses the defaults; any other value forces that mode and
+  # applies its profile over the defaults.
   # Accepts one of auto, datacenter, internet, hybrid.
   mode: auto
 
-  # The multi-stream transport that moves files and virtual machines between nodes.
+  # The multi-stream transport for file transfers and VM migrations between nodes.
   amst:
-    # Address the data listener binds. Unset: the one of network.listen_address.
+    # Address that the data listener binds to. Unset: network.listen_address.
     # Accepts text, or null.
     listen_address: null
-    # TCP port other nodes open data streams to; 0 takes a free one.
+    # TCP port for incoming data streams; 0 picks a free port.
     # Accepts a whole number, at least 0 and at most 65535.
     port: 7403
-    # auto: version 3 (many streams, C engine), or version 1 (one TLS stream) where a node
-    # cannot. v3: version 1 with nobody. v1: only version 1.
+    # auto: version 3 (multiple streams, C engine), falling back to version 1 (one TLS stream)
+    # if a node does not support it. v3: never fall back. v1: version 1 only.
     # Accepts one of auto, v3, v1.
     protocol: auto
-    # off sends files in the clear, still with checksums; VMs stay encrypted. Needs dwcp.mode
-    # datacenter, and the same on the other node.
+    # off sends files unencrypted, but still checksummed; VM data stays encrypted. Requires
+    # dwcp.mode datacenter and the same setting on the peer.
     # Accepts one of on, off.
     encryption: "on"
-    # auto: RDMA where both nodes have a device that works, TCP elsewhere.
+    # auto: RDMA if both nodes have a working device, otherwise TCP.
     # Accepts one of auto, off.
     rdma: auto
     # RDMA device to use, such as mlx5_0. Unset: the first.
     # Accepts text, or null.
     rdma_device: null
-    # Absolute directories that other nodes and operators may have read and written; relative
-    # paths are below the first. Empty: transfers in the data directory.
+    # Absolute directories that peers and operators may transfer files from and to; relative
+    # paths resolve against the first. Empty: transfers in the data directory.
     # Accepts a list in brackets, each text, at most 64 of them.
     directories: []
-    # Fewest streams of one link.
+    # Minimum streams per link.
     # Accepts a whole number, at least 1 and at most 256.
     streams_min: 1
-    # Most streams of one link.
+    # Maximum streams per link.
     # Accepts a whole number, at least 1 and at most 256.
     streams_max: 256
-    # Streams a link starts with. 0: 1 on one host, 4 in a datacenter, else 8.
+    # Initial streams per link. 0: 1 on the same host, 4 in a datacenter, otherwise 8.
     # Accepts a whole number, at least 0 and at most 256.
     streams_start: 0
-    # Unit that is checksummed, sent on one stream and resumed, in bytes.
+    # Chunk size in bytes: the unit of checksumming, stream assignment and resuming.
     # Accepts a whole number of bytes (or 64MiB), at least 65536 and at most 4194304, a multiple
     # of 4096.
     chunk_bytes: 1048576
-    # Memory for received payload of one link, in bytes. Bounds its rate: this much for each
-    # round trip.
+    # Receive buffer per link, in bytes. Limits the link's rate to this much per round trip.
     # Accepts a whole number of bytes (or 64MiB), at least 4194304 and at most 4294967296.
     window_bytes: 67108864
-    # Threads that move payload. 0: one for each CPU, at most 4.
+    # Data transfer threads. 0: one per CPU, at most 4.
     # Accepts a whole number, at least 0 and at most 16.
     threads: 0
-    # Bytes a second this node sends in all transfers together. 0: no limit. Reloadable with
-    # SIGHUP.
-    # Accepts a whole number of bytes a second (or 10M, 800Mbit), at least 0.
+    # Total send rate limit of all transfers on this node, in bytes per second. 0: no limit.
+    # Reloadable with SIGHUP.
+    # Accepts a whole number of bytes per second (or 10M, 800Mbit), at least 0.
     limit_bps: 0
-    # Seconds without any stream to a node after which its link has failed.
+    # Seconds without any stream to a peer before its link fails.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     link_timeout: 30.0
-    # Seconds an interrupted transfer keeps trying before it has failed.
+    # Seconds to keep retrying an interrupted transfer before it fails.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     retry_for: 3600.0
-    # Seconds that partial files of ended transfers are kept.
+    # Seconds to keep the partial files of ended transfers.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     keep_partial: 604800.0
-    # Transfers at once; past it they wait.
+    # Maximum concurrent transfers; more are queued.
     # Accepts a whole number, at least 1 and at most 4096.
     max_transfers: 64
-    # Nodes with a data link at once.
+    # Maximum peers with an open data link.
     # Accepts a whole number, at least 1 and at most 4096.
     max_links: 64
-    # TCP congestion control of data streams. auto: by the path, cubic on the same host and in
-    # the datacenter (dctcp there with dwcp.acp.dctcp), else bbr; cubic where this process may
-    # not use that.
-    # Accepts auto, or the name of one the kernel offers, such as bbr.
+    # TCP congestion control for data streams. auto: cubic on the same host and in the
+    # datacenter (or dctcp, with dwcp.acp.dctcp), otherwise bbr; falls back to cubic if this
+    # process may not use the algorithm.
+    # Accepts auto, or an algorithm that the kernel offers, such as bbr.
     congestion: auto
 
-  # The encoding of what is moved: codecs, and differences to what the receiver has.
+  # The encoding of transferred data: compression, delta encoding and deduplication.
   hde:
-    # auto: for each chunk the codec that gets it over soonest, or none. off: as it is; the size
-    # of what is sent then tells nothing about its content. lz4, zstd: always that one, where it
-    # makes a chunk smaller.
+    # auto: for each chunk, the codec that transfers it fastest, or none. off: no compression,
+    # so transfer size reveals nothing about the content. lz4, zstd: always that codec, if it
+    # shrinks the chunk.
     # Accepts one of auto, off, lz4, zstd.
     codec: auto
-    # Level of zstd, where dwcp.hde.codec is zstd.
+    # zstd level, if dwcp.hde.codec is zstd.
     # Accepts a whole number, at least -7 and at most 19.
     level: 3
-    # Highest level of zstd that auto may take.
+    # Highest zstd level that auto may use.
     # Accepts a whole number, at least -7 and at most 19.
     level_max: 9
-    # CPU cores that encoding may use on this node; past it chunks are sent as they are. 0: as
-    # many as there are dwcp.amst.threads.
+    # CPU cores that encoding may use on this node; beyond that, chunks are sent uncompressed.
+    # 0: the same as dwcp.amst.threads.
     # Accepts a number, at least 0.0 and at most 64.0.
     cpu: 0.0
-    # Whether a receiver looks for what it holds in other files before a file is moved. auto:
-    # with nodes of other hosts, and before files are overwritten. always: with all. never: not
-    # at all, and received files are not indexed.
+    # Whether a receiver deduplicates incoming files against its other files. auto: for peers on
+    # other hosts, and before overwriting files. always: for all peers. never: disabled, and
+    # received files are not indexed.
     # Accepts one of auto, always, never.
     dedup: auto
-    # Smaller files are neither indexed nor looked for, in bytes.
+    # Minimum file size for indexing and deduplication, in bytes.
     # Accepts a whole number of bytes (or 64MiB), at least 262144.
     dedup_min_bytes: 4194304
-    # Disk space of the index of received blocks, in bytes; files that were of no use for
-    # longest are forgotten. 1 MiB is for about 1 GiB of files.
+    # Disk space for the index of received blocks, in bytes; the least recently used files are
+    # evicted. 1 MiB indexes about 1 GiB of files.
     # Accepts a whole number of bytes (or 64MiB), at least 1048576.
     index_max_bytes: 268435456
-    # Tenant of transfers that name none, and of files without a mark of another one. What one
-    # tenant has is never made use of for another.
+    # Default tenant for transfers and for files not marked with another. One tenant's data is
+    # never reused for another.
     # Accepts letters, digits, dots, dashes and underscores.
     tenant: default
-    # File of a dictionary for messages that novacron hde train made; used with nodes that have
-    # the same one. Unset: the one that comes with the package.
+    # Compression dictionary for messages, created by novacron hde train; used with peers that
+    # have the same one. Unset: the bundled dictionary.
     # Accepts text, or null.
     dictionary: null
-    # Keep up to 1024 messages about transfers, with the names of files in them, in
-    # dwcp/messages in the data directory, for novacron hde train --from-traffic.
+    # Save up to 1024 transfer messages, including file names, under dwcp/messages in the data
+    # directory, for novacron hde train --from-traffic.
     # Accepts true or false.
     keep_messages: false
 
-  # Adaptive congestion prevention: what kind each path is, and how to send on it so that queues
-  # do not build.
+  # Adaptive congestion prevention: classifies each path and paces traffic to avoid queueing.
   acp:
-    # auto: DCTCP to nodes within the datacenter, where both agree on ECN. Only where the
-    # switches between them mark: no node can find that out.
+    # auto: use DCTCP within the datacenter if both nodes negotiate ECN. Enable it only if the
+    # switches mark ECN, which nodes cannot detect.
     # Accepts one of auto, off.
     dctcp: "off"
-    # on: pace each link so that it builds no queue on its path. off: leave that to TCP
-    # congestion control.
+    # on: pace each link to avoid queueing on its path. off: rely on TCP congestion control.
     # Accepts one of on, off.
     queue: "on"
-    # What a link is beside flows that fill the queue whatever it does. transfer: one flow,
-    # however many streams it has. flow: as many as it has streams. greedy: it never yields to
-    # delay.
+    # How a link competes with flows that keep the queue full. transfer: as one flow, regardless
+    # of its streams. flow: as one flow per stream. greedy: never backs off on delay.
     # Accepts one of transfer, flow, greedy.
     fairness: transfer
 
-    # What the classes of traffic on one link get beside each other. Control has no weight: it
-    # comes first.
+    # Bandwidth weights of the traffic classes on a link. Control traffic always goes first.
     weights:
       # Weight of state synchronisation and urgent transfers.
       # Accepts a whole number, at least 1 and at most 1000.
@@ -535,149 +529,146 @@ dwcp:
       # Accepts a whole number, at least 1 and at most 1000.
       bulk: 1
 
-  # Adaptive state synchronisation: where the state lies that the nodes share.
+  # Adaptive state synchronisation: where the cluster state is stored.
   ass:
-    # auto: raft while a leader answers, else gossip. gossip, for a node far from the others: it
-    # is made no voter, and machines come to it and leave it by migration only.
+    # auto: raft while a leader is reachable, otherwise gossip. gossip, for a remote node: it
+    # never becomes a voter, and VMs reach or leave it only by migration.
     # Accepts one of auto, gossip.
     mode: auto
-    # Most nodes that keep the state by an etcd of their own; half of them, rounded down, may be
-    # lost. 1: it stays on the node that has it.
+    # Maximum number of voters, which store the cluster state in their own etcd; half of them,
+    # rounded down, may fail. 1: the state stays on its current node.
     # Accepts 1, 3 or 5.
     voters: 3
-    # TCP port of this node's etcd for other voters; 0 takes a free one.
+    # TCP port of this node's etcd for other voters; 0 picks a free port.
     # Accepts a whole number, at least 0 and at most 65535.
     port: 7404
-    # Whether the state begins on this node. The node that holds the cluster's authority needs
-    # no word; where certificates come from outside, name one.
+    # Whether this node bootstraps the cluster state. Not needed on the node that holds the
+    # cluster CA; with external certificates, set it on one node.
     # Accepts true or false.
     founder: false
-    # http(s)://host:port of an etcd that runs already and is to keep the state; the same on all
-    # nodes. Empty: the nodes run their own.
+    # http(s)://host:port of an external etcd that stores the cluster state; must be the same on
+    # all nodes. Empty: the nodes run their own.
     # Accepts a list in brackets, each text, at most 16 of them.
     endpoints: []
-    # PEM file of the authorities that may have issued the certificates of dwcp.ass.endpoints.
-    # Unset: those the operating system trusts.
+    # PEM file of the CAs that may issue the certificates of dwcp.ass.endpoints. Unset: the
+    # system's trust store.
     # Accepts text, or null.
     ca_certificate: null
     # PEM file of a client certificate for dwcp.ass.endpoints.
     # Accepts text, or null.
     certificate: null
-    # PEM file of the key of dwcp.ass.certificate, without a password.
+    # PEM file of the unencrypted private key of dwcp.ass.certificate.
     # Accepts text, or null.
     private_key: null
-    # User of etcd to log in as. Unset: none.
+    # etcd user to log in as. Unset: none.
     # Accepts text, or null.
     user: null
     # Reference (file:, env:, credential:) to the password of dwcp.ass.user.
     # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
     password: null
 
-  # How paths to other nodes are measured, and the network mode is found.
+  # Measurement of the paths to peers, and detection of the network mode.
   detection:
     # Seconds between two samples of each path.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     interval: 1.0
-    # Round trips that a path is judged by, the newest.
+    # Number of recent round trips used to rate a path.
     # Accepts a whole number, at least 5 and at most 100.
     samples: 10
-    # How much better than the present mode another has to score to replace it; scores go from 0
-    # to 1.
+    # Margin by which another mode must outscore the current one to replace it; scores range
+    # from 0 to 1.
     # Accepts a number, at least 0 and at most 0.5.
     hysteresis: 0.1
-    # Seconds a mode stays at least, once there is one.
+    # Minimum seconds between mode changes.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     cool_down: 30.0
 
-# Virtual machines of this host.
+# VMs on this host.
 vm:
-  # auto: KVM where a short probe finds it fast, else emulation (tcg). `novacron status` says
-  # which and why.
+  # auto: KVM if a short probe shows that it is fast, otherwise emulation (tcg). `novacron
+  # status` shows which and why.
   # Accepts one of auto, kvm, tcg.
   accelerator: auto
-  # QEMU's program. Unset: qemu-system-x86_64 of the search path.
+  # Path of the QEMU binary. Unset: qemu-system-x86_64 from PATH.
   # Accepts text, or null.
   qemu: null
-  # Name to absolute directory of pools that images and disks may lie in, besides local, which
-  # is in the data directory.
+  # Storage pools for images and disks, as name to absolute directory, in addition to the pool
+  # local in the data directory.
   # Accepts a mapping of names, each to text.
   pools: {}
-  # Those of vm.pools that every node mounts.
+  # The pools in vm.pools that every node mounts.
   # Accepts a list in brackets, each text, at most 64 of them.
   shared_pools: []
-  # Bridges of this host that machines may be connected to.
+  # Host bridges that VMs may be attached to.
   # Accepts a list in brackets, each text, at most 64 of them.
   bridges: []
-  # Memory that machines may have together, as a multiple of this host's less
-  # vm.reserved_memory_bytes.
+  # Total memory of VMs, as a multiple of the host's memory minus vm.reserved_memory_bytes.
   # Accepts a number, at least 0.1 and at most 10.
   memory_overcommit: 1.0
-  # Processors that running machines may have together, as a multiple of this host's.
+  # Total vCPUs of running VMs, as a multiple of the host's CPUs.
   # Accepts a number, at least 0.1 and at most 1000.
   cpu_overcommit: 8.0
-  # Memory kept for the host and the node, in bytes. Another 8 MiB for each GiB of guest memory
-  # are kept for page tables.
+  # Memory reserved for the host and the node, in bytes. Another 8 MiB per GiB of guest memory
+  # is reserved for page tables.
   # Accepts a whole number of bytes (or 64MiB), at least 0.
   reserved_memory_bytes: 536870912
-  # Free space of a pool that imports, clones and exports leave alone, in bytes.
+  # Free space in a pool that imports, clones and exports must not use, in bytes.
   # Accepts a whole number of bytes (or 64MiB), at least 0.
   reserved_disk_bytes: 1073741824
-  # Socket of a launcher that a service manager runs. Unset: the node starts its own, which
-  # outlives it.
+  # Socket of a VM launcher run by a service manager. Unset: the node starts its own launcher,
+  # which outlives the node.
   # Accepts text, or null.
   launcher: null
   # Socket of the service that creates tap devices for vm.bridges. Unset: the node creates them
-  # itself, which takes root or CAP_NET_ADMIN.
+  # itself, which requires root or CAP_NET_ADMIN.
   # Accepts text, or null.
   network_service: null
-  # User that QEMU runs as where the node runs as root. Unset: novacron-vm if there is one, else
-  # nobody, if that user can reach the data directory.
+  # User that QEMU runs as when the node runs as root. Unset: novacron-vm if it exists,
+  # otherwise the user `nobody`, provided that user can access the data directory.
   # Accepts text, or null.
   user: null
 
-# Tasks, and how machines are held to what their operators want.
+# Tasks, VM placement, and reconciliation of VMs with their desired state.
 orchestration:
-  # Tasks that may run at once.
+  # Maximum concurrent tasks.
   # Accepts a whole number, at least 1 and at most 1000.
   parallel_tasks: 8
-  # Machines that are started at once with the node.
+  # Maximum VMs started concurrently when the node starts.
   # Accepts a whole number, at least 1 and at most 1000.
   parallel_starts: 4
-  # Seconds that machines are waited for by those to be started after them; then these are
-  # started all the same.
+  # Seconds that a VM waits for the VMs it starts after; it is then started anyway.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   ready_timeout: 120.0
-  # Seconds that a guest has to shut down when its host does; then it is powered off.
+  # Seconds that a guest has to shut down during a host shutdown before it is powered off.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   shutdown_timeout: 120.0
   # Seconds without a successful migration after which the drain before a host shutdown stops
   # retrying.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   drain_retry_timeout: 180.0
-  # Seconds until a machine that ended by itself is started again; doubled each time up to five
+  # Seconds before a VM that exited unexpectedly is restarted; doubles each time, up to five
   # minutes.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   restart_delay: 1.0
-  # What this host is to be known by, such as rack or disk, for whoever places machines.
+  # Labels of this host for VM placement, such as rack or disk.
   # Accepts a mapping of names, each to text.
   labels: {}
-  # Share of a host's processors or memory up to which new machines fill it before the next one;
-  # 0 spreads them evenly.
+  # Fraction of a host's CPUs or memory that new VMs fill before the next host is used; 0
+  # spreads them evenly.
   # Accepts a number, at least 0 and at most 1.
   fill_to: 1.0
-  # Whether a machine goes where others are expected to stay as long as it, so that hosts become
-  # empty.
+  # Whether to place VMs with similar expected lifetimes together, so that hosts become empty.
   # Accepts true or false.
   by_lifetimes: true
-  # Seconds that this host must have been fuller than fill_to, with room elsewhere, until a
-  # machine leaves it by itself: the one whose move gains most. 0: none does.
+  # Seconds that this host must exceed fill_to, with capacity available elsewhere, before the VM
+  # whose migration helps most is migrated automatically. 0: disabled.
   # Accepts a number of seconds (or 90s, 5m), at least 0 and at most 86400.
   rebalance_after: 0.0
-  # Seconds for which the trash keeps what a restore, a rollback, a fail-over or the removal of
-  # a disk displaced. Only time in which the node runs counts.
+  # Seconds that the trash keeps data replaced by a restore, rollback, fail-over or disk
+  # removal. Only the node's uptime counts.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   trash_retention: 604800.0
-  # Ended tasks that are kept.
+  # Finished tasks to keep.
   # Accepts a whole number, at least 10 and at most 100000.
   keep_tasks: 500
 
@@ -686,38 +677,38 @@ api:
   # Address the REST interface binds.
   # Accepts text.
   listen_address: "127.0.0.1"
-  # Port of the REST interface; 0 takes a free one.
+  # Port of the REST interface; 0 picks a free port.
   # Accepts a whole number, at least 0 and at most 65535.
   port: 7400
   # TLS with the node's certificate. auto: on unless the address is loopback.
   # Accepts one of auto, on, off.
   tls: auto
   # Addresses and CIDR ranges of reverse proxies. X-Forwarded-For, X-Forwarded-Proto and
-  # X-Forwarded-Host count only from these, and client certificates never do. Reloadable with
-  # SIGHUP.
+  # X-Forwarded-Host are trusted only from these; their client certificates are never accepted.
+  # Reloadable with SIGHUP.
   # Accepts a list in brackets, each text, at most 100 of them.
   trusted_proxies: []
-  # Path below which a reverse proxy serves the node, such as /novacron. The node answers with
-  # and without it, so the proxy may strip it or not. Reloadable with SIGHUP.
+  # Path prefix under which a reverse proxy serves the node, such as /novacron. The node accepts
+  # requests with and without it, so the proxy need not strip it. Reloadable with SIGHUP.
   # Accepts text.
   path_prefix: ""
   # Largest request body, in bytes.
   # Accepts a whole number of bytes (or 64MiB), at least 1024.
   max_request_bytes: 1048576
-  # Requests a second for each token or address. Reloadable with SIGHUP.
+  # Requests per second for each token or address. Reloadable with SIGHUP.
   # Accepts a number, greater than 0.
   rate_limit: 50.0
-  # Requests at once above the rate. Reloadable with SIGHUP.
+  # Requests allowed in a burst above the rate limit. Reloadable with SIGHUP.
   # Accepts a whole number, at least 1.
   rate_burst: 200
   # Seconds a request may take.
   # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
   request_timeout: 30.0
-  # Connections at once; three quarters of them may follow the events.
+  # Maximum connections; three quarters may be event streams.
   # Accepts a whole number, at least 1.
   max_connections: 2000
-  # Seconds that /readyz says 503 before a node that stops closes its listener: as long as a
-  # load balancer needs to see it. It counts towards boot.stop.drain. Reloadable with SIGHUP.
+  # Seconds for which /readyz returns 503 before a stopping node closes its listener, so that
+  # load balancers can notice. Counts towards boot.stop.drain. Reloadable with SIGHUP.
   # Accepts a number of seconds (or 90s, 5m), at least 0 and at most 3600.
   shutdown_delay: 0.0
 
@@ -726,30 +717,29 @@ monitoring:
   # Address /metrics binds.
   # Accepts text.
   listen_address: "127.0.0.1"
-  # Port of /metrics; 0 takes a free one.
+  # Port of /metrics; 0 picks a free port.
   # Accepts a whole number, at least 0 and at most 65535.
   port: 7402
-  # PEM file of authorities that are trusted for the receivers of traces and alerts, besides
-  # those of the operating system.
+  # PEM file of CAs to trust for trace and alert receivers, in addition to the system's trust
+  # store.
   # Accepts text, or null.
   ca_certificate: null
-  # HTTP proxy for traces, the webhook and Alertmanagers: its URL, or env for the one that curl
-  # takes from https_proxy, http_proxy or all_proxy, which may hold a login. no_proxy applies to
-  # both. Unset: none.
+  # HTTP proxy for traces, the webhook and Alertmanagers: a URL, or env to use https_proxy,
+  # http_proxy or all_proxy as curl does, which may include credentials. no_proxy applies in
+  # both cases. Unset: no proxy.
   # Accepts env, or an http:// or https:// URL without user and password.
   proxy: null
 
   # OpenTelemetry spans of boots, requests, tasks, transfers and migrations.
   tracing:
-    # Collector that takes OTLP over HTTP, such as http://collector:4318. Unset: nothing is
-    # traced.
+    # OTLP/HTTP collector, such as http://collector:4318. Unset: tracing is disabled.
     # Accepts an http:// or https:// URL without user and password.
     endpoint: null
     # Reference (file:, env:, credential:) to a bearer token, or to the value of an
     # Authorization header.
     # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
     endpoint_authorization: null
-    # Share of the traces that begin at this node which are recorded.
+    # Fraction of the traces started at this node that are recorded.
     # Accepts a number, at least 0 and at most 1.
     sample_ratio: 1.0
 
@@ -761,20 +751,20 @@ monitoring:
     # Seconds between two evaluations.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     interval: 30.0
-    # Files of more rules, in Prometheus's format. A rule replaces the shipped one of its name.
-    # Reloadable with SIGHUP.
+    # Additional rule files in Prometheus format. A rule overrides the built-in rule of the same
+    # name. Reloadable with SIGHUP.
     # Accepts a list in brackets, each text.
     rule_files: []
-    # Names of rules that are not evaluated. Reloadable with SIGHUP.
+    # Names of rules to disable. Reloadable with SIGHUP.
     # Accepts a list in brackets, each text.
     ignore: []
-    # Least severity that is sent to the webhook and by mail.
+    # Minimum severity sent to the webhook and by email.
     # Accepts one of info, warning, critical.
     min_severity: warning
-    # Seconds after which the webhook and mail are reminded of what fires.
+    # Seconds after which firing alerts are resent to the webhook and by email.
     # Accepts a number of seconds (or 90s, 5m), greater than 0 and at most 31622400.
     repeat: 14400.0
-    # URL that alerts are posted to, or a reference (file:, env:, credential:) to one that is
+    # URL that alerts are posted to, or a reference (file:, env:, credential:) if the URL is
     # secret.
     # Accepts an http:// or https:// URL without user and password, or a reference to one.
     webhook: null
@@ -790,7 +780,7 @@ monitoring:
     # Accepts a reference: file:PATH, env:NAME or credential:NAME (systemd).
     alertmanagers_authorization: null
 
-    # Alerts by mail.
+    # Alert delivery by email.
     mail:
       # host:port of the SMTP server.
       # Accepts text, or null.
@@ -801,7 +791,7 @@ monitoring:
       # Addresses of the recipients.
       # Accepts a list in brackets, each text, at most 50 of them.
       to: []
-      # Address that mail comes from. Unset: novacron@ and the node's name.
+      # Sender address. Unset: novacron@ followed by the node's name.
       # Accepts text, or null.
       sender: null
       # User to log in as. Unset: no login.

@@ -23,7 +23,7 @@ from guest.archive import Archive
 
 SOURCES = Path(__file__).resolve().parent
 CHECKOUT = SOURCES.parent
-FOLDER = CHECKOUT / ".guest"
+BUILD_DIR = CHECKOUT / ".guest"
 
 READY = "NovaCron guest ready"
 """The line that the guest prints on its console once init is ready."""
@@ -39,12 +39,12 @@ APPEND = (
 Those are slow under emulation.
 """
 
-KERNEL = "linux-image-cloud-amd64"
+KERNEL_PACKAGE = "linux-image-cloud-amd64"
 """The metapackage that depends on the newest kernel for VMs."""
 
 TOOLS = ("busybox-static", "qemu-guest-agent")
 
-LOADED = (
+BOOT_MODULES = (
     "virtio_pci",
     "virtio_console",
     "virtio_blk",
@@ -55,10 +55,10 @@ LOADED = (
 )
 """Kernel modules that every guest loads at boot, along with their dependencies."""
 
-MODULES = (*LOADED, "isofs")
+MODULES = (*BOOT_MODULES, "isofs")
 """All modules in the initrd; isofs is for the cloud-init seed."""
 
-FILES = r"/bin/busybox$|/sbin/qemu-ga$|/boot/vmlinuz-|/modules\.builtin$|\.ko(\.xz)?$"
+UNPACK_PATTERN = r"/bin/busybox$|/sbin/qemu-ga$|/boot/vmlinuz-|/modules\.builtin$|\.ko(\.xz)?$"
 """The files to unpack from the packages. Debian 13 compresses its modules."""
 
 
@@ -66,46 +66,49 @@ class GuestError(Exception):
     """Building or running a test guest failed. The message gives the cause and remedy."""
 
 
-def build(say: Callable[[str], None]) -> tuple[Path, Path]:
+def build(report: Callable[[str], None]) -> tuple[Path, Path]:
     """Return the paths of the kernel and initrd, building them if needed."""
-    kernel, initrd, stamp = FOLDER / "kernel", FOLDER / "initrd", FOLDER / "built-from"
-    wanted = _fingerprint()
+    kernel, initrd, stamp = BUILD_DIR / "kernel", BUILD_DIR / "initrd", BUILD_DIR / "built-from"
+    fingerprint = _hash_sources()
 
     def is_built() -> bool:
         return (
-            kernel.exists() and initrd.exists() and stamp.exists() and stamp.read_text() == wanted
+            kernel.exists()
+            and initrd.exists()
+            and stamp.exists()
+            and stamp.read_text() == fingerprint
         )
 
     if is_built():
         return kernel, initrd
-    FOLDER.mkdir(exist_ok=True)
-    with (FOLDER / "lock").open("w") as lock:
+    BUILD_DIR.mkdir(exist_ok=True)
+    with (BUILD_DIR / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # a concurrent build may finish first
         if is_built():
             return kernel, initrd
-        packages = FOLDER / "packages"
-        if not _is_complete(packages):
+        packages = BUILD_DIR / "packages"
+        if not _has_all_modules(packages):
             shutil.rmtree(packages, ignore_errors=True)
-            _fetch(packages, say)
-        say("Building the guest")
+            _fetch_packages(packages, report)
+        report("Building the guest")
         image = next((packages / "boot").glob("vmlinuz-*"))
-        _replace(kernel, image.read_bytes())
-        _replace(initrd, _initrd(packages))
-        _replace(stamp, wanted.encode())
+        _write_atomically(kernel, image.read_bytes())
+        _write_atomically(initrd, _build_initrd(packages))
+        _write_atomically(stamp, fingerprint.encode())
     return kernel, initrd
 
 
-def _fingerprint() -> str:
-    found = hashlib.sha256()
+def _hash_sources() -> str:
+    digest = hashlib.sha256()
     sources = [*(SOURCES / name for name in ("archive.py", "build.py", "memory.c"))]
     for path in sources + sorted((SOURCES / "root").rglob("*")):
         if path.is_file():
-            found.update(f"{path.relative_to(SOURCES)} {path.stat().st_mode}\n".encode())
-            found.update(path.read_bytes())
-    return found.hexdigest()
+            digest.update(f"{path.relative_to(SOURCES)} {path.stat().st_mode}\n".encode())
+            digest.update(path.read_bytes())
+    return digest.hexdigest()
 
 
-def _replace(path: Path, data: bytes) -> None:
+def _write_atomically(path: Path, data: bytes) -> None:
     new = path.with_name(f"{path.name}.new")
     new.write_bytes(data)
     new.replace(path)
@@ -114,7 +117,7 @@ def _replace(path: Path, data: bytes) -> None:
 # ------------------------------------------------------------------------------ Debian's packages
 
 
-def _is_complete(packages: Path) -> bool:
+def _has_all_modules(packages: Path) -> bool:
     """Return whether an earlier download contains every module that the guest needs."""
     try:
         _module_dependencies(packages)
@@ -123,46 +126,48 @@ def _is_complete(packages: Path) -> bool:
     return True
 
 
-def _fetch(folder: Path, say: Callable[[str], None]) -> None:
+def _fetch_packages(folder: Path, report: Callable[[str], None]) -> None:
     """Download the packages and unpack the files that the guest needs into *folder*."""
     if not shutil.which("apt-get") or not shutil.which("dpkg-deb"):
         raise GuestError("Building the guest requires Debian's apt-get and dpkg-deb.")
-    with tempfile.TemporaryDirectory(prefix="fetch-", dir=FOLDER) as name:
+    with tempfile.TemporaryDirectory(prefix="fetch-", dir=BUILD_DIR) as name:
         new = Path(name)
         try:
-            _download(new, [], say)
+            _download_packages(new, [], report)
         except GuestError:
             # The package lists are missing or stale. Updating a private copy needs no root.
             (new / "lists/partial").mkdir(parents=True)
             own_lists = ["-o", f"Dir::State::Lists={new}/lists", "-o", f"Dir::Cache={new}"]
             run("apt-get", "-q", *own_lists, "update")
-            _download(new, own_lists, say)
-        whole = new / "whole"
-        whole.mkdir()
+            _download_packages(new, own_lists, report)
+        unpacked = new / "whole"
+        unpacked.mkdir()
         for package in new.glob("*.deb"):
-            _unpack(package, whole)
-        needed = _module_dependencies(whole)
-        for module, path in _module_files(whole).items():
+            _unpack_package(package, unpacked)
+        needed = _module_dependencies(unpacked)
+        for module, path in _module_files(unpacked).items():
             if module not in needed:
                 path.unlink()
-        whole.rename(folder)
+        unpacked.rename(folder)
 
 
-def _download(folder: Path, apt_options: list[str], say: Callable[[str], None]) -> None:
+def _download_packages(folder: Path, apt_options: list[str], report: Callable[[str], None]) -> None:
     shown = subprocess.run(
-        ["apt-cache", *apt_options, "depends", "--important", KERNEL],
+        ["apt-cache", *apt_options, "depends", "--important", KERNEL_PACKAGE],
         capture_output=True,
         text=True,
         env={**os.environ, "LC_ALL": "C"},
     ).stdout
     found = re.search(r"Depends: (linux-image-\d\S*)", shown)
     if found is None:
-        raise GuestError(f"Package {KERNEL} not found. Add Debian main for amd64 to apt's sources.")
-    say(f"Fetching {found[1]}, {' and '.join(TOOLS)}")
+        raise GuestError(
+            f"Package {KERNEL_PACKAGE} not found. Add Debian main for amd64 to apt's sources."
+        )
+    report(f"Fetching {found[1]}, {' and '.join(TOOLS)}")
     run("apt-get", "-q", *apt_options, "download", found[1], *TOOLS, cwd=folder)
 
 
-def _unpack(package: Path, folder: Path) -> None:
+def _unpack_package(package: Path, folder: Path) -> None:
     with (
         subprocess.Popen(
             ["dpkg-deb", "--fsys-tarfile", str(package)], stdout=subprocess.PIPE
@@ -170,7 +175,7 @@ def _unpack(package: Path, folder: Path) -> None:
         tarfile.open(fileobj=process.stdout, mode="r|") as files,
     ):
         for member in files:
-            data = files.extractfile(member) if re.search(FILES, member.name) else None
+            data = files.extractfile(member) if re.search(UNPACK_PATTERN, member.name) else None
             if data is not None:
                 # Debian 13 has below /usr what Debian 12 has in /bin and /lib.
                 path = folder / member.name.removeprefix("./").removeprefix("usr/")
@@ -193,34 +198,34 @@ def run(*command: str, cwd: Path | None = None, path: str = "") -> str:
 # ------------------------------------------------------------------------------ the initrd
 
 
-def _initrd(packages: Path) -> bytes:
+def _build_initrd(packages: Path) -> bytes:
     archive = Archive()
-    archive.character_device("dev/console", 5, 1)
+    archive.add_character_device("dev/console", 5, 1)
     for name in ("proc", "sys", "tmp", "run", "root", "seed", "mnt", "var"):
-        archive.folder(name)
-    archive.link("var/run", "/run")
+        archive.add_directory(name)
+    archive.add_symlink("var/run", "/run")
     # Everything is in /bin and /lib, whichever paths a program was built for.
-    archive.link("sbin", "bin")
-    archive.link("lib64", "lib")
-    archive.link("usr", ".")
+    archive.add_symlink("sbin", "bin")
+    archive.add_symlink("lib64", "lib")
+    archive.add_symlink("usr", ".")
     for path in sorted((SOURCES / "root").rglob("*")):
         if path.is_file():
             executable = os.access(path, os.X_OK)
-            archive.file(
+            archive.add_file(
                 str(path.relative_to(SOURCES / "root")), path.read_bytes(), executable=executable
             )
 
     found = {path.name: path for path in packages.rglob("*") if path.is_file()}
     add_modules(archive, packages)
     busybox, agent = found["busybox"], found["qemu-ga"]
-    archive.file("bin/busybox", busybox.read_bytes(), executable=True)
+    archive.add_file("bin/busybox", busybox.read_bytes(), executable=True)
     for name in run(str(busybox), "--list").split():
         if name != "busybox" and f"bin/{name}" not in archive:
-            archive.link(f"bin/{name}", "busybox")
-    archive.file("bin/qemu-ga", agent.read_bytes(), executable=True)
-    for library in _libraries(agent):
-        archive.file(f"lib/{library.name}", library.read_bytes(), executable=True)
-    archive.file("bin/memory", _compile(SOURCES / "memory.c"), executable=True)
+            archive.add_symlink(f"bin/{name}", "busybox")
+    archive.add_file("bin/qemu-ga", agent.read_bytes(), executable=True)
+    for library in _shared_libraries(agent):
+        archive.add_file(f"lib/{library.name}", library.read_bytes(), executable=True)
+    archive.add_file("bin/memory", _compile_static(SOURCES / "memory.c"), executable=True)
     return archive.finish()
 
 
@@ -229,9 +234,13 @@ def add_modules(archive: Archive, packages: Path) -> None:
     version = next((packages / "lib/modules").iterdir()).name
     files, needs = _module_files(packages), _module_dependencies(packages)
     for name in sorted(needs):
-        archive.file(f"lib/modules/{version}/{name}.ko", _stripped(_read_module(files[name])))
-    archive.file(f"lib/modules/{version}/modules.dep", _modules_dep(needs).encode())
-    archive.file("etc/modules", " ".join(name for name in LOADED if name in needs).encode())
+        archive.add_file(
+            f"lib/modules/{version}/{name}.ko", _strip_module(_read_module(files[name]))
+        )
+    archive.add_file(f"lib/modules/{version}/modules.dep", _render_modules_dep(needs).encode())
+    archive.add_file(
+        "etc/modules", " ".join(name for name in BOOT_MODULES if name in needs).encode()
+    )
 
 
 def _module_name(file_name: str) -> str:
@@ -264,7 +273,7 @@ def _module_dependencies(packages: Path) -> dict[str, list[str]]:
             continue
         if name not in files:
             raise GuestError(
-                f"The guest needs the driver {name}, which {KERNEL} has neither built in nor as "
+                f"The guest needs the driver {name}, which {KERNEL_PACKAGE} has neither built in nor as "
                 "a module. Build the guest on Debian 12 or 13."
             )
         depends = re.search(rb"\0depends=([^\0]+)", _read_module(files[name]))
@@ -273,16 +282,16 @@ def _module_dependencies(packages: Path) -> dict[str, list[str]]:
     return needs
 
 
-def _stripped(module: bytes) -> bytes:
+def _strip_module(module: bytes) -> bytes:
     """Strip a module's signature and BTF, which take an emulated guest a second to read."""
-    with tempfile.TemporaryDirectory(prefix="module-", dir=FOLDER) as folder:
+    with tempfile.TemporaryDirectory(prefix="module-", dir=BUILD_DIR) as folder:
         path = Path(folder, "module.ko")
         path.write_bytes(module)
         run("objcopy", "--strip-debug", "--remove-section=.BTF", str(path))
         return path.read_bytes()
 
 
-def _modules_dep(needs: dict[str, list[str]]) -> str:
+def _render_modules_dep(needs: dict[str, list[str]]) -> str:
     """Render modules.dep: each module, then all its dependencies in reverse load order."""
     order = [*TopologicalSorter(needs).static_order()]
     all_needs: dict[str, set[str]] = {}
@@ -294,7 +303,7 @@ def _modules_dep(needs: dict[str, list[str]]) -> str:
     return "".join(lines)
 
 
-def _libraries(program: Path) -> Iterator[Path]:
+def _shared_libraries(program: Path) -> Iterator[Path]:
     """Yield the shared libraries of *program*. QEMU installs those of the guest agent."""
     for line in run("ldd", str(program)).splitlines():
         if "not found" in line:
@@ -306,11 +315,11 @@ def _libraries(program: Path) -> Iterator[Path]:
             yield Path(path[1])
 
 
-def _compile(source: Path) -> bytes:
+def _compile_static(source: Path) -> bytes:
     compiler = os.environ.get("CC", "cc")
     if not shutil.which(compiler):
         raise GuestError(f"C compiler {compiler} not found. Install the package gcc.")
-    with tempfile.TemporaryDirectory(prefix="compile-", dir=FOLDER) as folder:
+    with tempfile.TemporaryDirectory(prefix="compile-", dir=BUILD_DIR) as folder:
         program = Path(folder, "program")
         run(compiler, "-O2", "-static", "-s", "-o", str(program), str(source))
         return program.read_bytes()

@@ -17,9 +17,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from guest.archive import Archive
-from guest.build import APPEND, FOLDER, GuestError, add_modules, build, run
+from guest.build import APPEND, BUILD_DIR, GuestError, add_modules, build, run
 
-IMAGE = FOLDER / "debian.qcow2"
+IMAGE = BUILD_DIR / "debian.qcow2"
 USER = "debian"
 
 PACKAGES = (
@@ -27,15 +27,15 @@ PACKAGES = (
     *("systemd-sysv", "udev", "dbus", "sudo", "openssh-server", "qemu-guest-agent"),
     *("iproute2", "ifupdown", "isc-dhcp-client"),
 )
-LEFT_OUT = ("/usr/share/man/*", "/usr/share/locale/*", "/usr/share/doc/*")
+EXCLUDED_PATHS = ("/usr/share/man/*", "/usr/share/locale/*", "/usr/share/doc/*")
 
-SECTOR = 512
-FIRST = 2048
+SECTOR_BYTES = 512
+PARTITION_START_SECTOR = 2048
 """GRUB occupies the sectors before the partition."""
 DISK_BYTES = 1024**3
 
 # Under emulation on a busy host, udev exceeds systemd's 90 s device timeout.
-BOOT = f"""\
+GRUB_CONFIG = f"""\
 linux /boot/vmlinuz root=/dev/vda1 rw {APPEND} systemd.default_device_timeout_sec=1800 \
 systemd.default_timeout_start_sec=1800
 initrd /boot/initrd
@@ -61,51 +61,51 @@ FILES = {
 }
 
 
-def build_debian(say: Callable[[str], None]) -> Path:
+def build_debian(report: Callable[[str], None]) -> Path:
     """Return the path of the Debian image, building it if needed."""
-    wanted = hashlib.sha256(Path(__file__).read_bytes()).hexdigest()
-    stamp = FOLDER / "debian-built-from"
-    kernel, _ = build(say)
-    with (FOLDER / "debian-lock").open("w") as lock:
+    fingerprint = hashlib.sha256(Path(__file__).read_bytes()).hexdigest()
+    stamp = BUILD_DIR / "debian-built-from"
+    kernel, _ = build(report)
+    with (BUILD_DIR / "debian-lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if IMAGE.exists() and stamp.exists() and stamp.read_text() == wanted:
+        if IMAGE.exists() and stamp.exists() and stamp.read_text() == fingerprint:
             return IMAGE
         if not shutil.which("mmdebstrap") or os.geteuid() != 0:
             raise GuestError(
                 "Building the image requires root and mmdebstrap: apt install mmdebstrap."
             )
-        with tempfile.TemporaryDirectory(prefix="debian-", dir=FOLDER) as folder:
-            _build(Path(folder), kernel, say)
-        stamp.write_text(wanted)
+        with tempfile.TemporaryDirectory(prefix="debian-", dir=BUILD_DIR) as folder:
+            _build_image(Path(folder), kernel, report)
+        stamp.write_text(fingerprint)
     return IMAGE
 
 
-def _build(folder: Path, kernel: Path, say: Callable[[str], None]) -> None:
-    first_sectors = _first_sectors(folder)  # first: it fails in seconds, not after minutes
-    say("Installing Debian into a directory (takes a few minutes)")
+def _build_image(folder: Path, kernel: Path, report: Callable[[str], None]) -> None:
+    first_sectors = _build_boot_sectors(folder)  # first: it fails in seconds, not after minutes
+    report("Installing Debian into a directory (takes a few minutes)")
     root = folder / "root"
     run(
         "mmdebstrap",
         "--variant=minbase",
         f"--include={','.join(PACKAGES)}",
-        *(f"--dpkgopt=path-exclude={path}" for path in LEFT_OUT),
-        _suite(),
+        *(f"--dpkgopt=path-exclude={path}" for path in EXCLUDED_PATHS),
+        _host_debian_suite(),
         str(root),
     )
     for name, text in FILES.items():
         (root / name).write_text(text)
     (root / "etc/hostname").unlink(missing_ok=True)
     (root / "boot/grub").mkdir(parents=True)
-    (root / "boot/grub/grub.cfg").write_text(BOOT)
+    (root / "boot/grub/grub.cfg").write_text(GRUB_CONFIG)
     shutil.copyfile(kernel, root / "boot/vmlinuz")
-    (root / "boot/initrd").write_bytes(_initrd())
+    (root / "boot/initrd").write_bytes(_build_initrd())
 
-    say("Creating the image")
+    report("Creating the image")
     disk = folder / "disk"
     with disk.open("wb") as file:
         file.truncate(DISK_BYTES)
-    kib = (DISK_BYTES - FIRST * SECTOR) // 1024
-    options = f"offset={FIRST * SECTOR}"
+    kib = (DISK_BYTES - PARTITION_START_SECTOR * SECTOR_BYTES) // 1024
+    options = f"offset={PARTITION_START_SECTOR * SECTOR_BYTES}"
     make = ("mke2fs", "-q", "-t", "ext4", "-d", str(root), "-E", options, str(disk), f"{kib}k")
     run(*make, path="/usr/sbin:/sbin")
     with disk.open("r+b") as file:
@@ -115,24 +115,24 @@ def _build(folder: Path, kernel: Path, say: Callable[[str], None]) -> None:
     image.replace(IMAGE)
 
 
-def _suite() -> str:
+def _host_debian_suite() -> str:
     found = re.search(r"^VERSION_CODENAME=(\w+)", Path("/etc/os-release").read_text(), re.MULTILINE)
     return found[1] if found else "stable"
 
 
-def _initrd() -> bytes:
+def _build_initrd() -> bytes:
     archive = Archive()
-    archive.character_device("dev/console", 5, 1)
-    archive.folder("root")
-    packages = FOLDER / "packages"
+    archive.add_character_device("dev/console", 5, 1)
+    archive.add_directory("root")
+    packages = BUILD_DIR / "packages"
     add_modules(archive, packages)
     busybox = next(path for path in packages.rglob("busybox") if path.is_file())
-    archive.file("bin/busybox", busybox.read_bytes(), executable=True)
-    archive.file("init", INIT.encode(), executable=True)
+    archive.add_file("bin/busybox", busybox.read_bytes(), executable=True)
+    archive.add_file("init", INIT.encode(), executable=True)
     return archive.finish()
 
 
-def _first_sectors(folder: Path) -> bytes:
+def _build_boot_sectors(folder: Path) -> bytes:
     """Build the MBR and GRUB core image. Replaces grub-install, which needs a device."""
     grub = folder / "grub"
     grub.mkdir()
@@ -156,12 +156,12 @@ def _first_sectors(folder: Path) -> bytes:
     run(*make, "-p", "(hd0,msdos1)/boot/grub", *needed)
     # The boot sector loads the core image from the next sector.
     boot = (modules / "boot.img").read_bytes()[:440]
-    sectors = (DISK_BYTES // SECTOR) - FIRST
+    sectors = (DISK_BYTES // SECTOR_BYTES) - PARTITION_START_SECTOR
     partition = struct.pack(
-        "<B3sB3sII", 0x80, b"\xfe\xff\xff", 0x83, b"\xfe\xff\xff", FIRST, sectors
+        "<B3sB3sII", 0x80, b"\xfe\xff\xff", 0x83, b"\xfe\xff\xff", PARTITION_START_SECTOR, sectors
     )
     table = struct.pack("<IH", 0x4E6F7661, 0) + partition.ljust(64, b"\0") + b"\x55\xaa"
     found = boot + table + core.read_bytes()
-    if len(found) > FIRST * SECTOR:
+    if len(found) > PARTITION_START_SECTOR * SECTOR_BYTES:
         raise GuestError("GRUB does not fit before the file system.")
     return found

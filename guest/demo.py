@@ -17,7 +17,7 @@ from pathlib import Path
 
 from guest.build import CHECKOUT, READY, GuestError, build
 from guest.isolation import isolate_network
-from guest.node import DEADLINE, Node, running
+from guest.node import TIMEOUT_SECONDS, Node, running
 
 PACKAGES = {"qemu-system-x86_64": "qemu-system-x86", "qemu-img": "qemu-utils"}
 
@@ -32,17 +32,17 @@ def main() -> int:
     folder = Path(tempfile.mkdtemp(prefix="novacron-demo-"))
     try:
         _check_qemu()
-        kernel, initrd = build(_say)
+        kernel, initrd = build(_print_line)
         if args.once:  # Otherwise a browser and a second terminal have to reach the node.
             isolate_network()
-        _say("Starting a node")
+        _print_line("Starting a node")
         with running(folder) as node:
-            _show(node, kernel, initrd)
+            _run_demo(node, kernel, initrd)
             if not args.once:
-                _how_to_go_on(node)
+                _print_next_steps(node)
                 signal.pause()
     except KeyboardInterrupt:
-        _say("\nStopping the demo")
+        _print_line("\nStopping the demo")
     except GuestError as exc:
         print(f"demo: {exc}", file=sys.stderr)
         return 1
@@ -51,7 +51,7 @@ def main() -> int:
     return 0
 
 
-def _say(text: str) -> None:
+def _print_line(text: str) -> None:
     print(text, flush=True)
 
 
@@ -63,36 +63,36 @@ def _check_qemu() -> None:
         )
 
 
-def _show(node: Node, kernel: Path, initrd: Path) -> None:
+def _run_demo(node: Node, kernel: Path, initrd: Path) -> None:
     port = _free_port()
     create = ["vm", "create", "demo"]
     create += ["--kernel", os.path.relpath(kernel, CHECKOUT)]
     create += ["--initrd", os.path.relpath(initrd, CHECKOUT), "--append", "console=ttyS0 quiet"]
     create += ["--memory", "256M", "--publish", f"{port}:80"]
-    _say(f"\n$ novacron {shlex.join(create)}")
-    _say(node.command(*create).strip())
+    _print_line(f"\n$ novacron {shlex.join(create)}")
+    _print_line(node.command(*create).strip())
 
-    _say("\n$ novacron vm console demo --log")
+    _print_line("\n$ novacron vm console demo --log")
     console = Path(json.loads(node.command("vm", "show", "demo", "--json"))["console_log"])
     node.wait_for(READY, console)
     # Omit the prompt that follows: its escape sequences would make this terminal reply.
-    _say("\n".join(_until_ready(node.command("vm", "console", "demo", "--log"))))
+    _print_line("\n".join(_lines_until_ready(node.command("vm", "console", "demo", "--log"))))
 
     address = f"http://127.0.0.1:{port}/"
-    _say(f"\n$ curl {address}")
-    with urllib.request.urlopen(address, timeout=DEADLINE) as answer:
-        _say(answer.read().decode().strip())
+    _print_line(f"\n$ curl {address}")
+    with urllib.request.urlopen(address, timeout=TIMEOUT_SECONDS) as answer:
+        _print_line(answer.read().decode().strip())
 
 
-def _until_ready(log: str) -> Iterator[str]:
+def _lines_until_ready(log: str) -> Iterator[str]:
     for line in log.splitlines():
         yield line
         if READY in line:
             return
 
 
-def _how_to_go_on(node: Node) -> None:
-    _say(f"""
+def _print_next_steps(node: Node) -> None:
+    _print_line(f"""
 The node and VM run until you press Ctrl-C. In another terminal:
 
   cd {shlex.quote(str(CHECKOUT))} && . .venv/bin/activate

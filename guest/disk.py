@@ -18,7 +18,7 @@ def build_disk(path: Path, mib: int) -> None:
     with tempfile.TemporaryDirectory(prefix="disk-", dir=path.parent) as name:
         tree, plain = Path(name) / "tree", Path(name) / "plain"
         tree.mkdir()
-        for file in _some(mib * MIB):
+        for file in _pick_library_files(mib * MIB):
             shutil.copyfile(file, tree / file.name)
         make = shutil.which("mke2fs") or "/usr/sbin/mke2fs"
         size = f"{mib + mib // 8 + 4}M"
@@ -26,10 +26,10 @@ def build_disk(path: Path, mib: int) -> None:
         _run("qemu-img", "convert", "-c", "-f", "raw", "-O", "qcow2", str(plain), str(path))
 
 
-def _some(total: int) -> Iterator[Path]:
+def _pick_library_files(total_bytes: int) -> Iterator[Path]:
     for file in sorted(FILES.glob("*.so*")):
-        if not file.is_symlink() and 4096 <= file.stat().st_size <= total:
-            total -= file.stat().st_size
+        if not file.is_symlink() and 4096 <= file.stat().st_size <= total_bytes:
+            total_bytes -= file.stat().st_size
             yield file
 
 

@@ -29,7 +29,7 @@ def isolate_network() -> bool:
     try:
         if trial.returncode:
             raise OSError(trial.stderr.strip().rpartition("\n")[2])
-        _enter()
+        _enter_namespace()
     except OSError as error:
         print(
             f"Cannot create a network namespace ({error}): guests can reach this host's network",
@@ -39,7 +39,7 @@ def isolate_network() -> bool:
     return True
 
 
-def _enter() -> None:
+def _enter_namespace() -> None:
     user, group = os.geteuid(), os.getegid()
     flags = _CLONE_NEWNET if user == 0 else _CLONE_NEWNET | _CLONE_NEWUSER
     if ctypes.CDLL(None, use_errno=True).unshare(flags):  # os.unshare needs Python 3.12
@@ -53,4 +53,4 @@ def _enter() -> None:
 
 
 if __name__ == "__main__":
-    _enter()
+    _enter_namespace()

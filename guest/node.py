@@ -15,7 +15,7 @@ from typing import Any
 
 from guest.build import CHECKOUT, GuestError
 
-DEADLINE = 300.0
+TIMEOUT_SECONDS = 300.0
 """Generous, because the host may be busy."""
 
 PORTS = ("API", "NETWORK", "MONITORING", "DWCP__AMST")
@@ -29,9 +29,15 @@ class Node:
         self.data = folder / "data"
         self.log = folder / "node.log"
         self._ready = folder / "ready.json"
-        kept = {key: value for key, value in os.environ.items() if not key.startswith("NOVACRON_")}
-        given = {f"{name}__PORT": "0" for name in PORTS} | {"DATA_DIR": str(self.data)} | settings
-        self.environment = kept | {f"NOVACRON_{key.upper()}": given[key] for key in given}
+        inherited = {
+            key: value for key, value in os.environ.items() if not key.startswith("NOVACRON_")
+        }
+        overrides = (
+            {f"{name}__PORT": "0" for name in PORTS} | {"DATA_DIR": str(self.data)} | settings
+        )
+        self.environment = inherited | {
+            f"NOVACRON_{key.upper()}": overrides[key] for key in overrides
+        }
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
@@ -48,9 +54,9 @@ class Node:
                 stderr=log,
                 start_new_session=True,
             )
-        give_up = time.monotonic() + DEADLINE
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while not self._ready.exists():
-            if self.process.poll() is not None or time.monotonic() > give_up:
+            if self.process.poll() is not None or time.monotonic() > deadline:
                 text = self.log.read_text(errors="replace")[-3000:]
                 raise GuestError(f"The node did not start:\n{text}")
             time.sleep(0.02)
@@ -64,7 +70,7 @@ class Node:
         """Signal the node and return its exit status. SIGKILL simulates a crash."""
         assert self.process is not None
         self.process.send_signal(number)
-        return self.process.wait(DEADLINE)
+        return self.process.wait(TIMEOUT_SECONDS)
 
     def command(self, *words: str, **more: Any) -> str:
         """Run ``novacron WORDS`` against the node and return its output."""
@@ -82,12 +88,12 @@ class Node:
 
     def wait_for(self, text: str, console: Path) -> str:
         """Wait until the console log contains *text*, and return the log."""
-        give_up = time.monotonic() + DEADLINE
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while True:
             shown = console.read_text(errors="replace") if console.exists() else ""
             if text in shown:
                 return shown
-            if time.monotonic() > give_up:
+            if time.monotonic() > deadline:
                 raise GuestError(f"The guest did not print {text!r}. Console log:\n{shown[-3000:]}")
             time.sleep(0.05)
 
@@ -102,19 +108,19 @@ def running(folder: Path, **settings: str) -> Iterator[Node]:
     finally:
         if node.process is not None and node.process.poll() is None:
             node.stop()
-        end_processes(folder)
+        kill_processes(folder)
 
 
-def end_processes(folder: Path) -> None:
+def kill_processes(folder: Path) -> None:
     """Kill all processes with a working directory under *folder*, such as VMs and launchers."""
-    while found := [*_working_below(folder)]:
+    while found := [*_pids_with_cwd_under(folder)]:
         for pid in found:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
         time.sleep(0.01)
 
 
-def _working_below(folder: Path) -> Iterator[int]:
+def _pids_with_cwd_under(folder: Path) -> Iterator[int]:
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal():
             with contextlib.suppress(OSError):

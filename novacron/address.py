@@ -60,7 +60,7 @@ def is_wildcard(host: str) -> bool:
     return host in _LOOPBACK_OF_WILDCARD
 
 
-def dialable(host: str) -> str:
+def connectable_host(host: str) -> str:
     """Return the address for reaching a local listener on *host*: loopback for a wildcard."""
     return _LOOPBACK_OF_WILDCARD.get(host, host)
 

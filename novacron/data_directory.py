@@ -89,7 +89,7 @@ class DataDirectory(Record):
 
     def quarantine(self, path: Path) -> Path:
         """Move an unreadable *path* into quarantine and return its new path. Raises OSError."""
-        target = self._quarantine_place(path)
+        target = self._new_quarantine_path(path)
         os.rename(path, target)
         fsync_directory(self.quarantine_area)
         fsync_directory(path.parent)
@@ -97,11 +97,11 @@ class DataDirectory(Record):
 
     def quarantine_copy(self, path: Path) -> Path:
         """Copy a partly readable file into quarantine and return the copy's path. Raises OSError."""
-        target = self._quarantine_place(path)
+        target = self._new_quarantine_path(path)
         write_durably(target, path.read_bytes())
         return target
 
-    def _quarantine_place(self, path: Path) -> Path:
+    def _new_quarantine_path(self, path: Path) -> Path:
         if not self.quarantine_area.is_dir():
             self.quarantine_area.mkdir(mode=0o700, exist_ok=True)
             fsync_directory(self.root)

@@ -15,14 +15,14 @@ from typing import Any
 Stamp = tuple[int, int, int]
 
 
-def canonical(value: Any) -> bytes:
+def canonical_json(value: Any) -> bytes:
     """Encode *value* as canonical JSON: sorted keys, no spaces, ASCII."""
     return json.dumps(value, sort_keys=True, separators=(",", ":"), allow_nan=False).encode()
 
 
 def encode(body: dict[str, Any]) -> bytes:
     """Encode *body* as human-readable JSON with a checksum."""
-    whole = {**body, "checksum": hashlib.sha256(canonical(body)).hexdigest()}
+    whole = {**body, "checksum": hashlib.sha256(canonical_json(body)).hexdigest()}
     return json.dumps(whole, sort_keys=True, indent=1, allow_nan=False).encode() + b"\n"
 
 
@@ -41,7 +41,7 @@ def decode(data: bytes) -> dict[str, Any]:
         raise ValueError("not a JSON object")
     checksum = body.pop("checksum", None)
     try:
-        expected = hashlib.sha256(canonical(body)).hexdigest()
+        expected = hashlib.sha256(canonical_json(body)).hexdigest()
     except ValueError:
         raise ValueError("the JSON contains NaN or infinity") from None
     if checksum != expected:
@@ -49,7 +49,7 @@ def decode(data: bytes) -> dict[str, Any]:
     return body
 
 
-def stamp(path: Path) -> Stamp | None:
+def file_stamp(path: Path) -> Stamp | None:
     """Return a value that changes when *path* is replaced or ``stat`` fails; None if missing."""
     try:
         found = os.stat(path)
@@ -60,14 +60,14 @@ def stamp(path: Path) -> Stamp | None:
     return (found.st_ino, found.st_mtime_ns, found.st_size)
 
 
-def to_text(epoch: float) -> str:
+def format_time(epoch: float) -> str:
     """Format seconds since the epoch as ISO 8601 in UTC, to the microsecond."""
     return (
         datetime.fromtimestamp(epoch, UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
     )
 
 
-def from_text(text: Any) -> float:
+def parse_time(text: Any) -> float:
     """Parse an ISO 8601 time into seconds since the epoch. Raises ValueError."""
     if not isinstance(text, str):
         raise ValueError("the timestamp is not a string")

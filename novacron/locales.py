@@ -19,7 +19,7 @@ typed_encoding = "utf-8"
 """The encoding of the caller's locale; the admin service sets it for each caller."""
 
 
-def adapt() -> None:
+def ensure_utf8_mode() -> None:
     """Re-execute in Python's UTF-8 mode unless the locale is UTF-8. Call first in a process."""
     if "utf8" in sys._xoptions:
         import locale
@@ -35,7 +35,7 @@ def set_up_output(encoding: str) -> None:
     """Configure stdout and stderr: raw file name bytes for a pipe, *encoding* for a terminal."""
     global typed_encoding
     typed_encoding = encoding
-    codecs.register_error(_ERRORS, _unencodable)
+    codecs.register_error(_ERRORS, _handle_unencodable)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, TextIOWrapper):
             shown_in = encoding if stream.isatty() else "utf-8"
@@ -66,12 +66,12 @@ def is_printable(character: str) -> bool:
     return character.isprintable() or "\udca0" <= character <= "\udcff"
 
 
-def escaped(name: str) -> str:
+def escape_file_name(name: str) -> str:
     r"""Return *name* as text, with ``\xfc`` for a byte that is not UTF-8."""
     return name.encode(errors="surrogateescape").decode(errors="backslashreplace")
 
 
-def typed_text(argument: str) -> str:
+def decode_argument(argument: str) -> str:
     """Decode a text argument from the caller's locale. Raises ValueError if it is invalid."""
     if is_utf8(argument):
         return argument
@@ -81,7 +81,7 @@ def typed_text(argument: str) -> str:
         raise ValueError(f"not valid text in this locale's encoding, {typed_encoding}") from None
 
 
-def _unencodable(error: UnicodeError) -> tuple[bytes, int]:
+def _handle_unencodable(error: UnicodeError) -> tuple[bytes, int]:
     assert isinstance(error, UnicodeEncodeError)
     character = error.object[error.start]
     is_byte = "\udc80" <= character <= "\udcff"

@@ -41,14 +41,14 @@ class DataDirectoryLock:
         self._path = data.lock
         try:
             for directory in (data.root, data.boot):
-                _make_durably(directory)
+                _create_durably(directory)
             self._descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as exc:
-            raise _unusable(data.root, exc) from exc
+            raise _unusable_error(data.root, exc) from exc
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as exc:
-            holder = _holder(self._path)
+            holder = _describe_holder(self._path)
             os.close(self._descriptor)
             raise DataDirectoryBusyError(
                 f"the data directory {data.root} is in use",
@@ -73,7 +73,7 @@ class DataDirectoryLock:
             )
         except OSError as exc:
             self.release()
-            raise _unusable(data.root, exc) from exc
+            raise _unusable_error(data.root, exc) from exc
 
     def release(self) -> None:
         """Free the lock. The file stays: removing it would race with the next holder."""
@@ -97,7 +97,7 @@ def check_owner(data: DataDirectory) -> None:
     if user == 0 and (owner := owner_of(data.secrets)):
         raise DataDirectoryUnusableError(
             f"refusing to boot on {data.root} as root",
-            why=f"the directory belongs to {_user(owner)}, who could not read files that root writes",
+            why=f"the directory belongs to {_describe_user(owner)}, who could not read files that root writes",
             remedy="boot as that user, or change the directory's owner to root (chown -R)",
             key="system.data_dir",
         )
@@ -109,17 +109,17 @@ def check_usable(data: DataDirectory) -> None:
         for directory in (data.root, data.boot):
             check_directory(directory)
     except OSError as exc:
-        raise _unusable(data.root, exc) from exc
+        raise _unusable_error(data.root, exc) from exc
 
 
-def _make_durably(directory: Path) -> None:
+def _create_durably(directory: Path) -> None:
     """Create a directory durably, so that a power cut cannot lose the undo journal."""
     if not directory.is_dir():
         make_directory(directory)
         fsync_directory(directory.parent)
 
 
-def _unusable(root: Path, exc: OSError) -> DataDirectoryUnusableError:
+def _unusable_error(root: Path, exc: OSError) -> DataDirectoryUnusableError:
     """Translate an OSError from the first access to the data directory for the operator."""
     place = Path(os.fsdecode(exc.filename)) if exc.filename else root
     why = f"{exc.strerror or exc} ({place})"
@@ -127,8 +127,10 @@ def _unusable(root: Path, exc: OSError) -> DataDirectoryUnusableError:
     if link := dangling_link(place):
         why, remedy = link, DANGLING_LINK_REMEDY
     elif exc.errno in (errno.EACCES, errno.EPERM):
-        why = f"permission denied to {_user(os.geteuid())} at {place}; {who_may(place)}"
-        remedy = f"{who_should(root)}, or set system.data_dir to a directory that this user owns"
+        why = f"permission denied to {_describe_user(os.geteuid())} at {place}; {describe_owner(place)}"
+        remedy = (
+            f"{permission_remedy(root)}, or set system.data_dir to a directory that this user owns"
+        )
     elif exc.errno in (errno.EEXIST, errno.ENOTDIR):
         taken = next((path for path in (place, *place.parents) if os.path.lexists(path)), place)
         why = f"{taken} exists and is not a directory"
@@ -150,7 +152,7 @@ def _unusable(root: Path, exc: OSError) -> DataDirectoryUnusableError:
     )
 
 
-def who_may(path: Path) -> str:
+def describe_owner(path: Path) -> str:
     """Describe the owner and mode of *path*, or of its nearest accessible parent."""
     for place in (path, *path.parents):
         try:
@@ -158,20 +160,20 @@ def who_may(path: Path) -> str:
         except OSError:
             continue
         mode = stat.S_IMODE(found.st_mode)
-        return f"{place} belongs to {_user(found.st_uid)} and has mode {mode:04o}"
+        return f"{place} belongs to {_describe_user(found.st_uid)} and has mode {mode:04o}"
     return "the owner is unknown"
 
 
-def who_should(root: Path) -> str:
+def permission_remedy(root: Path) -> str:
     """Return the remedy for a permission error on *root*; it never suggests chown of a parent."""
-    user = _user(os.geteuid())
+    user = _describe_user(os.geteuid())
     if os.path.lexists(root):
         return f"run the node as the owner, change the directory's owner to {user} (chown -R)"
     name = user.removeprefix("user ")
     return f"create the directory for {user}, as root: “install -d -m 700 -o {name} {root}”"
 
 
-def _user(number: int) -> str:
+def _describe_user(number: int) -> str:
     import pwd  # Only needed after a failure.
 
     try:
@@ -180,7 +182,7 @@ def _user(number: int) -> str:
         return f"user {number}"
 
 
-def _holder(path: Path) -> str:
+def _describe_holder(path: Path) -> str:
     try:
         owner = json.loads(path.read_bytes())
         return f"pid {int(owner['pid'])}, boot {owner['boot_id']}"

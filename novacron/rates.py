@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-CAPACITY = 10_000
+MAX_BUCKETS = 10_000
 """An evicted client starts with a full bucket, so gains at most ``burst``; 10,000 take 2 MiB."""
 BURST_SECONDS = 0.05
 """The default burst, as time at the bucket's rate: less would cost throughput with coarse timers,
@@ -34,7 +34,7 @@ class Bucket:
             self._tokens -= amount
         return wait
 
-    def change(self, rate: float, now: float) -> None:
+    def set_rate(self, rate: float, now: float) -> None:
         """Set the refill rate, and reset the burst to its default."""
         if wait := self.wait(now):
             # Preserve a debt's duration, so that a high-rate debt is not repaid at a low rate.
@@ -46,7 +46,7 @@ class Bucket:
 class Buckets:
     """One token :class:`Bucket` per key. No debt: a call that would have to wait is refused."""
 
-    def __init__(self, rate: float, burst: int, capacity: int = CAPACITY) -> None:
+    def __init__(self, rate: float, burst: int, capacity: int = MAX_BUCKETS) -> None:
         self.rate = rate
         self.burst = burst
         self._capacity = capacity
@@ -72,7 +72,7 @@ class Buckets:
             self._buckets.popitem(last=False)
         return wait
 
-    def adjust(self, rate: float, burst: int) -> None:
+    def set_limits(self, rate: float, burst: int) -> None:
         """Set the rate and burst of all buckets; saved tokens are capped at the new burst."""
         self.rate = rate
         self.burst = burst

@@ -29,14 +29,14 @@ class RetryPolicy:
         self.jitter = jitter
         self.reset_after = reset_after
 
-    def nominal(self, failures: int) -> float:
+    def nominal_delay(self, failures: int) -> float:
         """Return the delay in seconds, before jitter, after 1 or more consecutive *failures*."""
         # The exponent is capped: 2**1024 overflows a float, and no delay ever grows that far.
         return min(self.max_delay, self.delay * self.factor ** min(failures - 1, 64))
 
     def schedule(self) -> list[float]:
         """Return the nominal delays between the attempts of one start."""
-        return [self.nominal(n) for n in range(1, self.attempts)]
+        return [self.nominal_delay(n) for n in range(1, self.attempts)]
 
 
 class Backoff:
@@ -60,7 +60,7 @@ class Backoff:
         self.ready_at = None
         self.failures += 1
         spread = self.policy.jitter * (2 * self._random() - 1)
-        return self.policy.nominal(self.failures) * (1 + spread)
+        return self.policy.nominal_delay(self.failures) * (1 + spread)
 
     @property
     def exhausted(self) -> bool:

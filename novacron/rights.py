@@ -26,7 +26,7 @@ class User(Record):
     groups: tuple[int, ...]
 
 
-class Parties(Record):
+class CommandUsers(Record):
     """The users whose privileges one command may use."""
 
     caller: User
@@ -35,14 +35,14 @@ class Parties(Record):
     """The person who became *caller* through sudo."""
 
 
-_parties: Parties | None = None
+_parties: CommandUsers | None = None
 
 
 def current_user() -> User:
     return User(os.geteuid(), os.getegid(), tuple(os.getgroups()))
 
 
-def user_with(uid: int, fallback_gid: int) -> User:
+def user_by_uid(uid: int, fallback_gid: int) -> User:
     """Return user *uid* with its login groups, or *fallback_gid* if it has no account."""
     import pwd
 
@@ -70,68 +70,68 @@ def caller_name() -> str:
     return f"{name} (sudo by {person})" if person else name
 
 
-def is_acting() -> bool:
+def can_switch_user() -> bool:
     """Return whether this process can switch between the caller's and the node's privileges."""
     return _parties is not None
 
 
-def is_standing_in() -> bool:
+def is_impersonating_node() -> bool:
     """Return whether this process currently runs as the node's user for a different caller."""
     return _parties is not None and _parties.caller.uid != _parties.node.uid == os.geteuid()
 
 
 @contextmanager
-def acting_for(parties: Parties) -> Iterator[None]:
+def acting_for(parties: CommandUsers) -> Iterator[None]:
     """Run the block as the caller, allowing switches to the node's user. Needs root."""
     global _parties
     before, _parties = _parties, parties
     try:
-        with _as(parties.caller):
+        with _as_user(parties.caller):
             yield
     finally:
         _parties = before
 
 
 def as_node() -> AbstractContextManager[None]:
-    return _as(_parties.node if _parties else None)
+    return _as_user(_parties.node if _parties else None)
 
 
 def as_caller() -> AbstractContextManager[None]:
-    return _as(_parties.caller if _parties else None)
+    return _as_user(_parties.caller if _parties else None)
 
 
 def as_root() -> AbstractContextManager[None]:
-    return _as(User(0, 0, ()) if _parties else None)
+    return _as_user(User(0, 0, ()) if _parties else None)
 
 
-def reading(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
+def as_reader(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
     """Switch to the user who should read the caller-supplied *path*.
 
     That is the caller, unless the node's user controls the path or alone can read it.
     """
     if _parties is None:
-        return _as(None)
+        return _as_user(None)
     caller, node, sudo_user = _parties.caller, _parties.node, _parties.sudo_user
     if belongs_to_node(path):
-        return _as(node)
+        return _as_user(node)
     # An NFS home directory is closed to root, but open to the user who invoked sudo.
-    able = (user for user in (caller, sudo_user, node) if user and may(user, path, os.R_OK))
-    return _as(next(able, caller))
+    able = (user for user in (caller, sudo_user, node) if user and can_access(user, path, os.R_OK))
+    return _as_user(next(able, caller))
 
 
-def writing(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
+def as_writer(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
     """Switch to the user who should create the caller-supplied *path*.
 
     That is the node's user in its directories; elsewhere the sudo user if able, or the caller.
     """
     if _parties is None:
-        return _as(None)
+        return _as_user(None)
     directory, sudo_user = Path(path).parent, _parties.sudo_user
     if belongs_to_node(directory):
-        return _as(_parties.node)
-    if sudo_user and may(sudo_user, directory, os.W_OK | os.X_OK):
-        return _as(sudo_user)
-    return _as(_parties.caller)
+        return _as_user(_parties.node)
+    if sudo_user and can_access(sudo_user, directory, os.W_OK | os.X_OK):
+        return _as_user(sudo_user)
+    return _as_user(_parties.caller)
 
 
 def belongs_to_node(path: str | os.PathLike[str]) -> bool:
@@ -139,44 +139,44 @@ def belongs_to_node(path: str | os.PathLike[str]) -> bool:
     if _parties is None or _parties.node.uid == _parties.caller.uid:
         return False
     with as_caller(), suppress(OSError):
-        return _leads_through(Path(path).absolute(), _parties.node.uid, _MOST_LINKS)
+        return _passes_through_owner(Path(path).absolute(), _parties.node.uid, _MAX_SYMLINKS)
     return False
 
 
-_MOST_LINKS = 40
+_MAX_SYMLINKS = 40
 """As many as Linux follows in one path."""
 
 
-def _leads_through(path: Path, uid: int, links_left: int) -> bool:
+def _passes_through_owner(path: Path, uid: int, links_left: int) -> bool:
     for step in (*reversed(path.parents), path):
         if os.lstat(step).st_uid == uid:
             return True
         if links_left and step.is_symlink():
             target = step.parent / os.readlink(step)
-            return _leads_through(target / path.relative_to(step), uid, links_left - 1)
+            return _passes_through_owner(target / path.relative_to(step), uid, links_left - 1)
     return False
 
 
-def may(user: User, path: str | os.PathLike[str], mode: int) -> bool:
+def can_access(user: User, path: str | os.PathLike[str], mode: int) -> bool:
     """Return whether *user* may access *path*, like :func:`os.access`."""
-    with _as(user):
+    with _as_user(user):
         return os.access(path, mode)
 
 
 @contextmanager
-def _as(user: User | None) -> Iterator[None]:
+def _as_user(user: User | None) -> Iterator[None]:
     if user is None or user.uid == os.geteuid():
         yield
         return
     before = current_user()
     try:
-        _become(user)
+        _set_ids(user)
         yield
     finally:
-        _become(before)
+        _set_ids(before)
 
 
-def _become(user: User) -> None:
+def _set_ids(user: User) -> None:
     os.setresuid(0, 0, 0)
     os.setgroups(user.groups)
     os.setresgid(user.gid, user.gid, user.gid)

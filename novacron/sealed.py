@@ -13,7 +13,7 @@ from novacron.durable import write_durably
 FORMAT = 1
 
 
-class DamagedFileError(ValueError):
+class CorruptFileError(ValueError):
     """The file is truncated, zeroed, bit-flipped, or in a later format."""
 
 
@@ -30,14 +30,14 @@ def unseal(data: bytes) -> JsonObject:
         wrapper: Any = json.loads(data)
         body = wrapper["body"]
         if not isinstance(body, dict):
-            raise DamagedFileError("not a checksummed JSON object")
+            raise CorruptFileError("not a checksummed JSON object")
         sealed = seal(body)
     except (ValueError, TypeError, KeyError, RecursionError) as exc:
-        if isinstance(exc, DamagedFileError):
+        if isinstance(exc, CorruptFileError):
             raise
-        raise DamagedFileError("not a checksummed JSON object") from exc
+        raise CorruptFileError("not a checksummed JSON object") from exc
     if sealed != data:
-        raise DamagedFileError("checksum mismatch")
+        raise CorruptFileError("checksum mismatch")
     return body
 
 

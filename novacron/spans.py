@@ -53,7 +53,7 @@ class Span:
     def context(self) -> bytes:
         return self.trace_id + self.id + bytes([self.sampled])
 
-    def note(self, **attributes: Value) -> None:
+    def set_attributes(self, **attributes: Value) -> None:
         """Add span attributes in the ``novacron.`` namespace."""
         self.attributes.update({f"novacron.{name}": value for name, value in attributes.items()})
 
@@ -76,7 +76,7 @@ class Span:
         self.end(getattr(error, "what", type(error).__name__) if failed else "")
 
 
-def record(sink: Callable[[Span], None] | None, ratio: float = 1.0) -> None:
+def set_sink(sink: Callable[[Span], None] | None, ratio: float = 1.0) -> None:
     """Send finished spans to *sink*, sampling *ratio* of new traces. None disables tracing."""
     global _sink, _ratio
     _sink, _ratio = sink, ratio
@@ -96,19 +96,19 @@ def begin(name: str, kind: str = "internal", parent: bytes | None = None) -> Spa
     return Span(name, parent, kind)
 
 
-def part(name: str, kind: str = "internal") -> AbstractContextManager[Span | None]:
+def child_span(name: str, kind: str = "internal") -> AbstractContextManager[Span | None]:
     """Return a child of the current span, or a no-op outside a trace."""
     return Span(name, outer.context, kind) if (outer := current()) else UNTRACED
 
 
-def within(span: Span | None) -> Context:
+def context_with(span: Span | None) -> Context:
     """Return a context in which *span* is current, for starting tasks under it."""
     context = copy_context()
     context.run(_current.set, span)
     return context
 
 
-def parent_in(traceparent: bytes | None) -> bytes:
+def parse_traceparent(traceparent: bytes | None) -> bytes:
     """Return the span context in a ``traceparent`` header; empty if malformed, per W3C."""
     found = re.fullmatch(_TRACEPARENT, traceparent) if traceparent else None
     return bytes.fromhex(b"".join(found.groups()).decode()) if found else b""

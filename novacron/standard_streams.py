@@ -24,11 +24,11 @@ def open_missing() -> None:
             setattr(sys, f"__{name}__", stream)
 
 
-def tolerate_lost_errors() -> None:
+def ignore_stderr_failures() -> None:
     """Drop text that cannot be written to standard error, instead of failing the command."""
     stream = sys.stderr
     if isinstance(stream, TextIOWrapper):
-        sys.stderr = _Diagnostics(
+        sys.stderr = _LossyStream(
             stream.buffer,
             stream.encoding,
             "backslashreplace",
@@ -37,7 +37,7 @@ def tolerate_lost_errors() -> None:
         )
 
 
-class _Diagnostics(TextIOWrapper):
+class _LossyStream(TextIOWrapper):
     def write(self, text: str, /) -> int:
         try:
             return super().write(text)
@@ -51,25 +51,25 @@ class _Diagnostics(TextIOWrapper):
             return
 
 
-def printing(command: Callable[[], int], prefix: str = "") -> int:
+def run_with_output(command: Callable[[], int], prefix: str = "") -> int:
     """Run *command* and return its exit status; fail if stdout cannot be written."""
     status = exits.OK
     try:
         status = command()
         sys.stdout.flush()
     except BrokenPipeError:
-        give_up_output()  # As with `… | head`; the exit status is unchanged.
+        discard_stdout()  # As with `… | head`; the exit status is unchanged.
     except OSError as error:
         # A failed write to a stream names no file.
         lost = error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
         if error.filename is not None or not lost:
             raise
-        give_up_output()
+        discard_stdout()
         sys.stderr.write(f"{prefix}cannot write to standard output: {error.strerror}\n")
         return exits.FAILED
     return status
 
 
-def give_up_output() -> None:
+def discard_stdout() -> None:
     """Redirect stdout to ``/dev/null``, so that the flush at exit does not fail again."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -15,7 +15,7 @@ _SECONDS = {"s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 _SIZE = rf"(?i){_NUMBER}\s*(?:([kmgt])i?b?|b)"
 _RATE = rf"{_NUMBER}\s*([kKMGT]?)(i?)(B|bit)?(?:/s)?"
 _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
-_MARKS = (
+_BOMS = (
     # The mark of UTF-32 begins with that of UTF-16.
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
@@ -26,7 +26,7 @@ _MARKS = (
 
 def decode(data: bytes) -> str:
     """Decode UTF-8, UTF-16 or UTF-32 without its byte order mark. Raises UnicodeDecodeError."""
-    return data.decode(_encoding(data))
+    return data.decode(_detect_encoding(data))
 
 
 def as_utf8(data: bytes) -> bytes:
@@ -37,8 +37,8 @@ def as_utf8(data: bytes) -> bytes:
         return data
 
 
-def _encoding(data: bytes) -> str:
-    for mark, encoding in _MARKS:
+def _detect_encoding(data: bytes) -> str:
+    for mark, encoding in _BOMS:
         if data.startswith(mark):
             return encoding
     # Without a mark, assume that the first character is ASCII.
@@ -54,7 +54,7 @@ def unquote(text: str) -> str:
     return text[1:-1] if whole else text
 
 
-def seconds(text: str) -> float | None:
+def parse_duration(text: str) -> float | None:
     """Parse ``250ms``, ``90s``, ``12h``, ``30d`` or ``1h30m`` into seconds; a unit is required."""
     total, end = 0.0, 0
     while match := re.match(_TIME, text[end:]):
@@ -64,7 +64,7 @@ def seconds(text: str) -> float | None:
     return total if end and not text[end:].strip() else None
 
 
-def size(text: str) -> int | None:
+def parse_size(text: str) -> int | None:
     """Parse ``2G``, ``2GB``, ``1.5 GiB`` or ``512b`` into bytes, base 1024; a unit is required."""
     match = re.fullmatch(_SIZE, text.strip())
     if match is None:
@@ -74,7 +74,7 @@ def size(text: str) -> int | None:
     return round(float(number) * unit)
 
 
-def rate(text: str) -> int | None:
+def parse_rate(text: str) -> int | None:
     """Parse ``500``, ``10M`` (base 1000), ``64MiB/s`` or ``800Mbit`` into bytes per second."""
     match = re.fullmatch(_RATE, text.strip())
     if match is None:
@@ -86,7 +86,7 @@ def rate(text: str) -> int | None:
     return int(float(number) * base ** _POWERS[power.lower()] / (8 if unit == "bit" else 1))
 
 
-def readable(size: int) -> str:
+def format_size(size: int) -> str:
     """Format a byte count in binary units, such as 1.5 GiB."""
     if size < 1024:
         return f"{size} bytes"

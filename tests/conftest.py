@@ -69,7 +69,7 @@ def _secrets_as_before() -> Iterator[None]:
     if redaction._forms != before:
         redaction._forms.clear()
         redaction._forms.update(before)
-        redaction._order()
+        redaction._sort_forms()
 
 
 @pytest.fixture(scope="session")
@@ -104,7 +104,7 @@ def peer_methods(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
 
 @pytest.fixture
 def steered_clock() -> MockClock:
-    """Trio's clock, at the real pace until :func:`tests.clocks.slowed` changes it."""
+    """Trio's clock, at the real pace until :func:`tests.clocks.throttled` changes it."""
     return MockClock(rate=1)
 
 

@@ -34,7 +34,7 @@ class Cluster:
 
     def certified(self, **changes: Any) -> PostgresqlSettings:
         """A certificate instead of the password."""
-        certificate, key = self.server.certify_user(CERTIFIED)
+        certificate, key = self.server.issue_client_certificate(CERTIFIED)
         login = {
             "user": CERTIFIED,
             "password": None,

@@ -34,7 +34,7 @@ def test_the_port_may_be_left_out_only_where_there_is_a_default():
 def test_a_listener_on_a_wildcard_is_dialled_on_loopback():
     hosts = ["0.0.0.0", "::", "192.0.2.1"]
     assert [address.is_wildcard(host) for host in hosts] == [True, True, False]
-    assert [address.dialable(host) for host in hosts] == ["127.0.0.1", "::1", "192.0.2.1"]
+    assert [address.connectable_host(host) for host in hosts] == ["127.0.0.1", "::1", "192.0.2.1"]
 
 
 def test_a_name_that_looks_like_loopback_is_not_loopback():

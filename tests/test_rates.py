@@ -64,7 +64,7 @@ def test_the_table_of_buckets_is_bounded_and_forgets_the_quietest() -> None:
 def test_new_limits_apply_to_what_callers_have_saved() -> None:
     buckets = Buckets(rate=1.0, burst=100)
     buckets.take("a", 0.0)
-    buckets.adjust(rate=1.0, burst=2)
+    buckets.set_limits(rate=1.0, burst=2)
     assert [buckets.take("a", 0.0) > 0 for _ in range(3)] == [False, False, True]
 
 
@@ -95,10 +95,10 @@ def test_a_bucket_never_lets_more_through_than_its_rate(
 def test_a_bucket_without_a_rate_lets_everything_through() -> None:
     bucket = Bucket(0.0, 0.0)
     assert bucket.take(10**12, 0.0) == 0.0
-    bucket.change(100.0, 0.0)
+    bucket.set_rate(100.0, 0.0)
     bucket.take(1000, 1.0)
     assert bucket.take(1, 1.0) > 9
-    bucket.change(0.0, 1.0)
+    bucket.set_rate(0.0, 1.0)
     assert bucket.take(10**12, 1.0) == 0.0
 
 
@@ -113,5 +113,5 @@ def test_any_amount_passes_and_the_next_waits_unless_it_is_given_back() -> None:
 def test_a_debt_of_a_high_rate_is_not_paid_off_at_a_low_one() -> None:
     bucket = Bucket(1_000_000, 0.0)
     bucket.take(5_050_000, 0.0)
-    bucket.change(10, 0.0)
+    bucket.set_rate(10, 0.0)
     assert bucket.wait(0.0) == 5

@@ -37,7 +37,7 @@ def test_jitter_stays_within_its_fraction_of_the_nominal_delay(
     timing = backoff(policy, random)
     timing.failures = failures - 1
     delay = timing.next_delay(0.0)
-    nominal = policy.nominal(failures)
+    nominal = policy.nominal_delay(failures)
 
     assert nominal * (1 - jitter) - 1e-9 <= delay <= nominal * (1 + jitter) + 1e-9
     assert delay >= 0
@@ -59,8 +59,8 @@ def test_no_nominal_delay_passes_the_cap_however_many_failures(
 ) -> None:
     policy = RetryPolicy(delay=delay, factor=factor, max_delay=cap)
 
-    assert 0 < policy.nominal(failures) <= cap
-    assert policy.nominal(failures) <= policy.nominal(failures + 1)
+    assert 0 < policy.nominal_delay(failures) <= cap
+    assert policy.nominal_delay(failures) <= policy.nominal_delay(failures + 1)
 
 
 def test_after_sixty_seconds_of_healthy_running_the_delay_is_the_first_again() -> None:

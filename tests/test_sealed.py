@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.sealed import DamagedFileError, read_sealed, seal, unseal, write_sealed
+from novacron.sealed import CorruptFileError, read_sealed, seal, unseal, write_sealed
 from tests.boot.damage import damages
 
 BODY = {"checkpoint": "init_start", "started": ["a", "ü"], "n": 1.5, "none": None}
@@ -28,37 +28,37 @@ def test_what_was_sealed_comes_back(body: dict[str, object]) -> None:
 
 def test_every_truncation_zeroing_and_flipped_bit_is_noticed() -> None:
     for damaged in damages(seal(BODY)):
-        with pytest.raises(DamagedFileError):
+        with pytest.raises(CorruptFileError):
             unseal(damaged)
 
 
 @given(st.binary())
 def test_no_bytes_make_it_fail_in_any_other_way(data: bytes) -> None:
-    with pytest.raises(DamagedFileError):
+    with pytest.raises(CorruptFileError):
         unseal(data)
 
 
 @given(json_values)
 def test_json_that_was_never_sealed_is_damaged(value: object) -> None:
-    with pytest.raises(DamagedFileError):
+    with pytest.raises(CorruptFileError):
         unseal(json.dumps({"format": 1, "sha256": "0" * 64, "body": value}).encode())
 
 
 @pytest.mark.parametrize("depth", [100, 500, 900, 990, 1000, 5000, 100_000])
 def test_json_nested_too_deeply_is_damaged(depth: int) -> None:
     text = b'{"body":' + b'{"a":' * depth + b"1" + b"}" * depth + b"}"
-    with pytest.raises(DamagedFileError):
+    with pytest.raises(CorruptFileError):
         unseal(text)
 
 
 def test_a_later_format_is_not_guessed_at() -> None:
     later = seal(BODY).replace(b'"format":1', b'"format":2')
-    with pytest.raises(DamagedFileError):
+    with pytest.raises(CorruptFileError):
         unseal(later)
 
 
 def test_appended_bytes_are_damage() -> None:
-    with pytest.raises(DamagedFileError):
+    with pytest.raises(CorruptFileError):
         unseal(seal(BODY) + b"\n")
 
 

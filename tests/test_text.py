@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.text import as_utf8, decode, rate, seconds, size, unquote
+from novacron.text import as_utf8, decode, parse_duration, parse_rate, parse_size, unquote
 
 
 @given(
@@ -29,12 +29,12 @@ def test_another_encoding_is_refused_or_left_alone() -> None:
 
 @pytest.mark.parametrize("text", ["", "5", "m", "5x", "5 mx", "-5m", "5m x", "1,5h", "٣m"])
 def test_what_is_no_time_with_a_unit_is_none(text: str) -> None:
-    assert seconds(text) is None
+    assert parse_duration(text) is None
 
 
 @given(st.text(max_size=12))
 def test_no_text_does_anything_but_be_read_or_refused(text: str) -> None:
-    for read in (seconds, size, rate):
+    for read in (parse_duration, parse_size, parse_rate):
         found = read(text)
         assert found is None or found >= 0
     assert len(unquote(text)) <= len(text)

@@ -29,7 +29,7 @@ from typing import Any, Self, TypeVar
 
 _PREFIX = "nclab"
 _DIRECTORY = Path("/run/netns")
-_DEADLINE = 120.0
+_TIMEOUT_SECONDS = 120.0
 _CLONE_NEWNET = 0x40000000
 _NAME = re.compile(rf"{_PREFIX}-(\d+)-(\d+)-\d+-\w+")
 _LABEL = re.compile(r"[a-z][a-z0-9_]{0,15}")
@@ -42,7 +42,7 @@ class LabError(Exception):
     """A network lab operation failed."""
 
 
-def obstacle() -> str | None:
+def unavailable_reason() -> str | None:
     """Return why this process cannot create a network lab, or None if it can."""
     if os.geteuid() != 0:
         return "network namespaces need root"
@@ -64,7 +64,7 @@ def obstacle() -> str | None:
     )
 
 
-def run(argv: Sequence[str], *, text: str = "", timeout: float = _DEADLINE) -> str:
+def run(argv: Sequence[str], *, text: str = "", timeout: float = _TIMEOUT_SECONDS) -> str:
     """Run *argv* with *text* as stdin and return its output; raise LabError if it fails."""
     try:
         return subprocess.run(
@@ -108,7 +108,7 @@ class Namespace:
         """Return a command that execs *argv* in this namespace, keeping the PID."""
         return ["ip", "netns", "exec", self.name, *argv]
 
-    def run(self, argv: Sequence[str], *, timeout: float = _DEADLINE) -> str:
+    def run(self, argv: Sequence[str], *, timeout: float = _TIMEOUT_SECONDS) -> str:
         """Run *argv* in this namespace and return its output; raise LabError if it fails."""
         return run(self.command(argv), timeout=timeout)
 
@@ -132,17 +132,17 @@ class Namespace:
         try:
             there = os.open(self.path, os.O_RDONLY | os.O_CLOEXEC)
             try:
-                self._set(there)
+                self._setns(there)
             finally:
                 os.close(there)
             try:
                 yield
             finally:
-                self._set(home)
+                self._setns(home)
         finally:
             os.close(home)
 
-    def _set(self, descriptor: int) -> None:
+    def _setns(self, descriptor: int) -> None:
         if _libc.setns(descriptor, _CLONE_NEWNET) != 0:
             raise LabError(f"{self.name}: setns: {os.strerror(ctypes.get_errno())}")
 
@@ -181,12 +181,12 @@ class Namespace:
                 process.kill()
         _remove(self.name)
         for process in self._spawned:
-            process.wait(_DEADLINE)
+            process.wait(_TIMEOUT_SECONDS)
 
 
 def _remove(name: str) -> None:
     """Kill the processes in namespace *name*, which would keep it alive, and delete it."""
-    give_up = time.monotonic() + _DEADLINE
+    deadline = time.monotonic() + _TIMEOUT_SECONDS
     while (_DIRECTORY / name).exists():
         # Another process may be removing the same stale namespace.
         with contextlib.suppress(LabError):
@@ -195,11 +195,11 @@ def _remove(name: str) -> None:
                     with contextlib.suppress(ProcessLookupError):
                         os.kill(int(pid), signal.SIGKILL)
             run(["ip", "netns", "delete", name])
-        if time.monotonic() > give_up:
+        if time.monotonic() > deadline:
             raise LabError(f"cannot remove network namespace {name}")
 
 
-def sweep() -> list[str]:
+def remove_stale_namespaces() -> list[str]:
     """Remove the namespaces left behind by dead processes, and return their names."""
     found = []
     for entry in _DIRECTORY.glob(f"{_PREFIX}-*"):
@@ -230,15 +230,15 @@ class Veth:
         """
         burst = burst_bytes or max(64 * 1024, int(rate_bps / 8 * 0.004))
         for end in (self.a, self.b):
-            self._discipline(end, f"tbf rate {int(rate_bps)}bit burst {burst} limit {queue_bytes}")
+            self._set_qdisc(end, f"tbf rate {int(rate_bps)}bit burst {burst} limit {queue_bytes}")
 
-    def _discipline(self, end: Namespace, words: str) -> None:
+    def _set_qdisc(self, end: Namespace, qdisc: str) -> None:
         where = ["qdisc", "replace", "dev", self.device, "root"]
-        run(["tc", "-n", end.name, *where, *words.split()])
+        run(["tc", "-n", end.name, *where, *qdisc.split()])
 
-    def unshape(self) -> None:
+    def remove_rate_limit(self) -> None:
         for end in (self.a, self.b):
-            self._discipline(end, "noqueue")
+            self._set_qdisc(end, "noqueue")
 
     def down(self) -> None:
         """Take the link down: both ends lose carrier, and connections are not reset."""
@@ -256,13 +256,13 @@ class Lab:
     """
 
     def __init__(self) -> None:
-        self._cables = itertools.count()
+        self._subnet_numbers = itertools.count()
         self._closing = contextlib.ExitStack()
 
     def __enter__(self) -> Self:
-        if (reason := obstacle()) is not None:
+        if (reason := unavailable_reason()) is not None:
             raise LabError(reason)
-        sweep()
+        remove_stale_namespaces()
         return self
 
     def __exit__(
@@ -296,14 +296,14 @@ class Lab:
         namespace.configure("link set lo up")
         return namespace
 
-    def subnet(self) -> tuple[str, str]:
+    def allocate_subnet(self) -> tuple[str, str]:
         """Return two addresses in a /24 subnet not yet used in this lab."""
-        number = next(self._cables)
+        number = next(self._subnet_numbers)
         return (f"10.77.{number}.1", f"10.77.{number}.2")
 
     def veth(self, a: Namespace, b: Namespace, *, mtu: int = 1500) -> Veth:
         """Connect *a* and *b* with a new veth pair on its own subnet."""
-        address_a, address_b = self.subnet()
+        address_a, address_b = self.allocate_subnet()
         device = f"cable{address_a.split('.')[2]}"
         a.configure(
             f"link add {device} mtu {mtu} type veth peer name {device} mtu {mtu} netns {b.name}",

@@ -34,16 +34,16 @@ _HERE = Path(__file__).resolve().parent
 _CACHE = _HERE.parent.parent / "build" / "lab"
 _SOURCES = ("relay.c", "relay_link.c")
 _FLAGS = ("-std=gnu11", "-O2", "-Wall", "-Wextra", "-Wshadow", "-Wconversion", "-Werror")
-_DEADLINE = 120.0
+_TIMEOUT_SECONDS = 120.0
 _POOL_BYTES = 1 << 30
 """Packet buffer per direction; only reserved, so memory use follows what is in flight."""
-_DEVICE_PACKETS = 20_000
+_TUN_QUEUE_PACKETS = 20_000
 """Large, so that packets are dropped only in the relay, which counts them."""
 
-Way = Literal["ab", "ba", "both"]
+Direction = Literal["ab", "ba", "both"]
 
 
-def binary() -> Path:
+def build_relay() -> Path:
     """Return the relay binary's path, compiling it unless cached; raise LabError on failure."""
     command = [*shlex.split(os.environ.get("CC", "cc")), *_FLAGS]
     digest = hashlib.sha256(" ".join(command).encode())
@@ -84,7 +84,7 @@ class Settings:
     ecn_bytes: int | None = None
     """Queue length above which ECN-capable packets are marked CE; None disables marking."""
 
-    def words(self) -> str:
+    def to_arguments(self) -> str:
         """Format the settings as arguments of the relay's ``set`` command."""
         rate = self.rate_bps or 0.0
         queue = self.queue_bytes
@@ -134,7 +134,7 @@ class Drops:
 
 
 @dataclass(frozen=True, slots=True)
-class WayStatistics:
+class DirectionStatistics:
     """Counters of one direction since the start or `Relay.clear`; bytes are IP packet bytes."""
 
     packets_in: int
@@ -159,8 +159,8 @@ class Statistics:
     flows: int
     unnumbered: int
     """Packets of flows beyond the relay's limit of 4096; no rule applies to them."""
-    ab: WayStatistics
-    ba: WayStatistics
+    ab: DirectionStatistics
+    ba: DirectionStatistics
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,14 +201,14 @@ class Relay:
         self._received = b""
         arguments = [str(a.path), str(b.path), device, str(mtu), str(_POOL_BYTES), str(seed)]
         self._process: subprocess.Popen[bytes] = subprocess.Popen(
-            [str(binary()), *arguments],
+            [str(build_relay()), *arguments],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             bufsize=0,
         )
         try:
-            self._answer("start")
+            self._read_response("start")
             self.change()
         except BaseException:
             self.close()
@@ -235,17 +235,17 @@ class Relay:
             if pipe is not None:
                 pipe.close()
         self._process.kill()  # this also removes the devices; nothing else to clean up
-        self._process.wait(_DEADLINE)
+        self._process.wait(_TIMEOUT_SECONDS)
 
-    def change(self, way: Way = "both", **values: Unpack[Change]) -> None:
+    def change(self, direction: Direction = "both", **values: Unpack[Change]) -> None:
         """Change the settings of one or both directions; lowering the delay reorders nothing.
 
         An out-of-range value raises LabError and leaves that direction unchanged.
         """
         for name in ("ab", "ba"):
-            if way in (name, "both"):
+            if direction in (name, "both"):
                 changed = dataclasses.replace(self.settings[name], **values)
-                self._command(f"set {name} {changed.words()}")
+                self._send_command(f"set {name} {changed.to_arguments()}")
                 self.settings[name] = changed
 
     def police(
@@ -265,11 +265,11 @@ class Relay:
             )
         burst = burst_bytes or max(10 * self.mtu, int(rate_bps / 8 * 0.05))
         chosen = "1-4294967295" if flows == "all" else flows.replace(" ", "")
-        self._command(f"police {rate_bps!r} {burst} {chosen}")
+        self._send_command(f"police {rate_bps!r} {burst} {chosen}")
 
-    def police_none(self) -> None:
+    def clear_policing(self) -> None:
         """Remove all per-flow rate limits."""
-        self._command("police none")
+        self._send_command("police none")
 
     def set_flow(self, number: int, state: FlowState) -> None:
         """Black-hole, reset or reopen TCP connection *number*; raise LabError if it is unknown.
@@ -277,14 +277,14 @@ class Relay:
         Black-holing also drops packets in flight. Resetting sends both ends a TCP reset, now and
         for every later packet.
         """
-        self._command(f"flow {number} {state.value}")
+        self._send_command(f"flow {number} {state.value}")
 
     def statistics(self) -> Statistics:
-        found = json.loads(self._command("statistics"))
+        found = json.loads(self._send_command("statistics"))
         ways = {}
         for name in ("ab", "ba"):
             drops = Drops(**found[name].pop("drops"))
-            ways[name] = WayStatistics(**found[name], drops=drops)
+            ways[name] = DirectionStatistics(**found[name], drops=drops)
         return Statistics(found["flows"], found["unnumbered"], ways["ab"], ways["ba"])
 
     def flows(self) -> list[FlowStatistics]:
@@ -298,30 +298,30 @@ class Relay:
                 ab=FlowEnd(**flow["ab"]),
                 ba=FlowEnd(**flow["ba"]),
             )
-            for flow in json.loads(self._command("flows"))
+            for flow in json.loads(self._send_command("flows"))
         ]
 
     def clear(self) -> None:
         """Reset the counters of both directions."""
-        self._command("clear")
+        self._send_command("clear")
 
-    def _command(self, line: str) -> str:
+    def _send_command(self, line: str) -> str:
         try:
-            _pipe(self._process.stdin).write(line.encode() + b"\n")
+            _require_pipe(self._process.stdin).write(line.encode() + b"\n")
         except (OSError, ValueError) as exc:
             raise LabError(f"the relay has exited: {line}: {exc}") from exc
-        return self._answer(line)
+        return self._read_response(line)
 
-    def _answer(self, line: str) -> str:
-        output = _pipe(self._process.stdout)
-        give_up = time.monotonic() + _DEADLINE
+    def _read_response(self, line: str) -> str:
+        output = _require_pipe(self._process.stdout)
+        deadline = time.monotonic() + _TIMEOUT_SECONDS
         while b"\n" not in self._received:
-            left = max(0.0, give_up - time.monotonic())
+            left = max(0.0, deadline - time.monotonic())
             if not select.select([output], [], [], left)[0]:
                 raise LabError(f"timed out waiting for the relay: {line}")
             chunk = output.read(65536)
             if not chunk:
-                words = _pipe(self._process.stderr).read().decode(errors="replace").strip()
+                words = _require_pipe(self._process.stderr).read().decode(errors="replace").strip()
                 raise LabError(f"the relay has exited: {line}: {words}")
             self._received += chunk
         answer, _, self._received = self._received.partition(b"\n")
@@ -331,7 +331,7 @@ class Relay:
         return rest
 
 
-def _pipe(pipe: IO[bytes] | None) -> IO[bytes]:
+def _require_pipe(pipe: IO[bytes] | None) -> IO[bytes]:
     assert pipe is not None
     return pipe
 
@@ -348,19 +348,19 @@ class WanPath:
     address_b: str
     relay: Relay
 
-    def missed(self) -> tuple[int, int]:
+    def tun_drops(self) -> tuple[int, int]:
         """Return the packets dropped by the TUN devices of a and b before the relay read them.
 
         Non-zero means the host was too busy to measure. Raises LabError if a device is missing.
         """
         counts = []
         for namespace in (self.a, self.b):
-            told = run(["ip", "-n", namespace.name, "-s", "-j", "link", "show", self.device])
-            counts.append(int(json.loads(told)[0]["stats64"]["tx"]["dropped"]))
+            output = run(["ip", "-n", namespace.name, "-s", "-j", "link", "show", self.device])
+            counts.append(int(json.loads(output)[0]["stats64"]["tx"]["dropped"]))
         return (counts[0], counts[1])
 
 
-def join(
+def connect_namespaces(
     lab: Lab,
     a: Namespace,
     b: Namespace,
@@ -379,11 +379,11 @@ def join(
     limited to the algorithms that the host allows unprivileged users. Raises LabError if the relay
     does not start or a setting is out of range.
     """
-    address_a, address_b = lab.subnet()
+    address_a, address_b = lab.allocate_subnet()
     relay = lab.enter(Relay(a, b, device=device, mtu=mtu, seed=seed))
     for namespace, address in ((a, address_a), (b, address_b)):
         namespace.configure(
-            f"link set {device} mtu {mtu} txqueuelen {_DEVICE_PACKETS}",
+            f"link set {device} mtu {mtu} txqueuelen {_TUN_QUEUE_PACKETS}",
             f"address add {address}/24 dev {device}",
             f"link set {device} up",
         )
@@ -422,7 +422,7 @@ def wan(
     """
     with Lab() as lab:
         a, b = lab.namespace("a"), lab.namespace("b")
-        path = join(
+        path = connect_namespaces(
             lab, a, b, Settings(**values), back=back, mtu=mtu, seed=seed, congestion=congestion
         )
         if police_bps is not None:

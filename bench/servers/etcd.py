@@ -25,9 +25,9 @@ from types import TracebackType
 from typing import Any, Self
 
 from bench.harness import BenchError, child_environment
-from bench.processes import free_port, program
+from bench.processes import find_program, free_port
 
-_DEADLINE = 120.0
+_TIMEOUT_SECONDS = 120.0
 _POLL_SECONDS = 0.005
 
 
@@ -50,7 +50,7 @@ class EtcdMember:
         with (self.directory / "log").open("ab") as log:
             self._process = subprocess.Popen(
                 [
-                    program("etcd", "etcd-server"),
+                    find_program("etcd", "etcd-server"),
                     f"--name={self.name}",
                     "--data-dir=data",
                     # etcd 3.4 takes no path: it creates this file in its working directory.
@@ -82,7 +82,7 @@ class EtcdMember:
             process.kill()
             process.wait()
 
-    def ask(self, path: str, body: Any) -> Any:
+    def request(self, path: str, body: Any) -> Any:
         """POST to the member's JSON gateway; raises OSError or HTTPException on failure."""
         connection = http.client.HTTPConnection("etcd", timeout=10)
         connection.sock = socket.socket(socket.AF_UNIX)
@@ -95,10 +95,10 @@ class EtcdMember:
 
     def wait_leader(self) -> None:
         """Wait until the member knows a leader; raise BenchError on timeout or exit."""
-        give_up = time.monotonic() + _DEADLINE
-        while time.monotonic() < give_up:
+        deadline = time.monotonic() + _TIMEOUT_SECONDS
+        while time.monotonic() < deadline:
             with contextlib.suppress(OSError, http.client.HTTPException):
-                if int(self.ask("maintenance/status", {}).get("leader", 0)):
+                if int(self.request("maintenance/status", {}).get("leader", 0)):
                     return
             if self._process is None or self._process.poll() is not None:
                 break
@@ -146,12 +146,12 @@ class EtcdCluster:
 
     def leader(self) -> EtcdMember:
         """Return the current leader; raise BenchError if none is elected in time."""
-        give_up = time.monotonic() + _DEADLINE
-        while time.monotonic() < give_up:
+        deadline = time.monotonic() + _TIMEOUT_SECONDS
+        while time.monotonic() < deadline:
             for member in self.members:
                 with contextlib.suppress(OSError, http.client.HTTPException):
-                    said = member.ask("maintenance/status", {})
-                    if said.get("leader", "0") == said["header"]["member_id"]:
+                    status = member.request("maintenance/status", {})
+                    if status.get("leader", "0") == status["header"]["member_id"]:
                         return member
             time.sleep(_POLL_SECONDS)
         raise BenchError("timed out waiting for an etcd leader")

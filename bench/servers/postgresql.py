@@ -23,18 +23,18 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from bench.authority import Authority
 from bench.harness import BenchError, child_environment
+from bench.nodes.authority import Authority
 from bench.processes import free_port
 
 USER = "novacron"
 DATABASE = "novacron"
-_DEADLINE = 300.0
+_TIMEOUT_SECONDS = 300.0
 _POLL_SECONDS = 0.02
 _INSTALLED = Path("/usr/lib/postgresql")
 
 
-def program(name: str) -> Path:
+def find_program(name: str) -> Path:
     """Return the path of a PostgreSQL executable; raise BenchError if it is not installed.
 
     Debian installs them in one directory per version, none on PATH.
@@ -73,7 +73,7 @@ class PostgreSQL:
         authority: Authority | None = None,
         names: Iterable[str] = ("localhost", "127.0.0.1"),
         standby_of: PostgreSQL | None = None,
-        through: int | None = None,
+        proxy_port: int | None = None,
     ) -> None:
         self.port = free_port()
         self.address = f"127.0.0.1:{self.port}"
@@ -83,22 +83,22 @@ class PostgreSQL:
             authority = Authority() if standby_of is None else standby_of.authority
         self.authority: Authority = authority
         self._own_directory = directory is None
-        self._user = _user()
+        self._user = _server_user()
         self.directory = directory or Path(tempfile.mkdtemp(prefix="novacron-postgresql-"))
         self._process: subprocess.Popen[bytes] | None = None
         self._paused = False
         self.data = self.directory / "data"
         self.ca = self.directory / "ca.pem"
         try:
-            self._make(dict(settings or {}), durable, through)
-            self.certify(names)
+            self._initialize(dict(settings or {}), durable, proxy_port)
+            self.issue_server_certificate(names)
         except BaseException:
             self._remove()
             raise
 
     # --- Setup ------------------------------------------------------------------------------------
 
-    def _make(self, settings: dict[str, str], durable: bool, through: int | None) -> None:
+    def _initialize(self, settings: dict[str, str], durable: bool, proxy_port: int | None) -> None:
         self.directory.chmod(0o755)
         if self._user is not None:
             os.chown(self.directory, self._user.pw_uid, self._user.pw_gid)
@@ -115,7 +115,7 @@ class PostgreSQL:
             self._run(
                 "pg_basebackup",
                 *("--pgdata", str(self.data)),
-                *("--dbname", self._standby_of.dsn(ca=self.ca, port=through)),
+                *("--dbname", self._standby_of.dsn(ca=self.ca, port=proxy_port)),
                 *("--write-recovery-conf", "--checkpoint=fast", "--no-sync"),
                 PGPASSWORD=self.password,
             )
@@ -139,13 +139,13 @@ class PostgreSQL:
         self._configuration = path.read_bytes() + lines.encode()
         self.write(path, self._configuration)
 
-    def certify(self, names: Iterable[str], *, days: float = 1.0) -> None:
+    def issue_server_certificate(self, names: Iterable[str], *, days: float = 1.0) -> None:
         """Issue a server certificate valid for *days* (negative: expired); see :meth:`reload`."""
         certificate, key = self.authority.issue_names(names, days=days)
         self.write(self.directory / "server.pem", certificate)
         self.write(self.directory / "server.key", key)
 
-    def certify_user(self, user: str) -> tuple[Path, Path]:
+    def issue_client_certificate(self, user: str) -> tuple[Path, Path]:
         """Issue a client certificate and key for *user*, for ``cert`` authentication."""
         certificate, key = self.authority.issue_names([], common_name=user)
         paths = self.directory / f"{user}.pem", self.directory / f"{user}.key"
@@ -180,7 +180,7 @@ class PostgreSQL:
         """Start the server; with *wait*, block until it takes connections or raise BenchError."""
         with self.log.open("ab") as output:
             self._process = subprocess.Popen(
-                [str(program("postgres")), "-D", str(self.data)],
+                [str(find_program("postgres")), "-D", str(self.data)],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
                 stderr=subprocess.STDOUT,
@@ -194,53 +194,53 @@ class PostgreSQL:
             self.wait_ready()
 
     def wait_ready(self) -> None:
-        ready = [str(program("pg_isready")), "-q", "-h", "127.0.0.1", "-p", str(self.port)]
-        give_up = time.monotonic() + _DEADLINE
-        while subprocess.run(ready, check=False, timeout=_DEADLINE).returncode != 0:
-            if not self.running or time.monotonic() > give_up:
+        ready = [str(find_program("pg_isready")), "-q", "-h", "127.0.0.1", "-p", str(self.port)]
+        deadline = time.monotonic() + _TIMEOUT_SECONDS
+        while subprocess.run(ready, check=False, timeout=_TIMEOUT_SECONDS).returncode != 0:
+            if not self.running or time.monotonic() > deadline:
                 raise BenchError(f"PostgreSQL did not start:\n{self.log.read_text()[-2000:]}")
             time.sleep(_POLL_SECONDS)
 
     def stop(self) -> None:
         """Stop the server cleanly (a fast shutdown)."""
-        self._end(signal.SIGINT)
+        self._terminate(signal.SIGINT)
 
     def kill(self) -> None:
         """Kill all server processes at once with SIGKILL, simulating a crash."""
-        self._end(signal.SIGKILL)
+        self._terminate(signal.SIGKILL)
 
-    def _end(self, number: signal.Signals) -> None:
+    def _terminate(self, number: signal.Signals) -> None:
         process, self._process = self._process, None
         if process is None:
             return
         if self._paused:
-            self._signal(process.pid, signal.SIGCONT)
+            self._signal_all(process.pid, signal.SIGCONT)
             self._paused = False
-        family = _family(process.pid)
+        family = _server_pids(process.pid)
         if number is signal.SIGKILL:
-            self._signal(process.pid, number)
+            self._signal_all(process.pid, number)
         else:
             process.send_signal(number)
         try:
-            process.wait(timeout=_DEADLINE)
+            process.wait(timeout=_TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:
-            self._signal(process.pid, signal.SIGKILL)
+            self._signal_all(process.pid, signal.SIGKILL)
             process.wait()
-        _wait_gone(family)
+        _wait_exited(family)
         # A killed server leaves its lock file, and shared memory that the next start reuses.
         (self.data / "postmaster.pid").unlink(missing_ok=True)
 
     def pause(self) -> None:
         """Pause all server processes with SIGSTOP."""
-        self._signal(self.pid, signal.SIGSTOP)
+        self._signal_all(self.pid, signal.SIGSTOP)
         self._paused = True
 
     def resume(self) -> None:
-        self._signal(self.pid, signal.SIGCONT)
+        self._signal_all(self.pid, signal.SIGCONT)
         self._paused = False
 
-    def _signal(self, pid: int, number: signal.Signals) -> None:
-        for process in _family(pid):
+    def _signal_all(self, pid: int, number: signal.Signals) -> None:
+        for process in _server_pids(pid):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(process, number)
 
@@ -248,7 +248,7 @@ class PostgreSQL:
         """Promote this standby and wait until it accepts writes; raise BenchError on failure."""
         self._run("pg_ctl", "promote", "--pgdata", str(self.data), "--wait", "--silent")
 
-    def follow(self, primary: PostgreSQL, *, through: int | None = None) -> None:
+    def follow(self, primary: PostgreSQL, *, proxy_port: int | None = None) -> None:
         """Turn this stopped server into a standby of *primary*, its former standby.
 
         ``pg_rewind`` discards writes that *primary* never received. Call :meth:`start` afterwards.
@@ -260,7 +260,7 @@ class PostgreSQL:
         self._run(
             "pg_rewind",
             *("--target-pgdata", str(self.data), "--write-recovery-conf", "--no-sync"),
-            *("--source-server", primary.dsn(ca=self.ca, port=through, database="postgres")),
+            *("--source-server", primary.dsn(ca=self.ca, port=proxy_port, database="postgres")),
             PGPASSWORD=self.password,
         )
         # pg_rewind copied the primary's configuration, including its port.
@@ -271,7 +271,7 @@ class PostgreSQL:
         self.psql(f"ALTER SYSTEM SET {name} = '{value}'", database="postgres")
         self.reload()
 
-    def set_at_rest(self, name: str, value: str) -> None:
+    def set_offline(self, name: str, value: str) -> None:
         """Change a setting persistently while the server is stopped."""
         path = self.data / "postgresql.auto.conf"
         self.write(path, path.read_bytes() + f"{name} = '{value}'\n".encode())
@@ -303,13 +303,13 @@ class PostgreSQL:
 
     def psql(self, sql: str, *, database: str = DATABASE) -> str:
         """Run *sql* as the superuser; return ``|``-separated columns, or raise BenchError."""
-        command = [str(program("psql")), self.dsn(database=database), "-qAtX"]
+        command = [str(find_program("psql")), self.dsn(database=database), "-qAtX"]
         result = subprocess.run(
             [*command, "-v", "ON_ERROR_STOP=1", "-c", sql],
             env=child_environment(PGPASSWORD=self.password),
             capture_output=True,
             text=True,
-            timeout=_DEADLINE,
+            timeout=_TIMEOUT_SECONDS,
             check=False,
         )
         if result.returncode != 0:
@@ -325,13 +325,13 @@ class PostgreSQL:
 
     def _run(self, name: str, *arguments: str, **variables: str) -> None:
         result = subprocess.run(
-            [str(program(name)), *arguments],
+            [str(find_program(name)), *arguments],
             # The server's user cannot read the caller's home directory.
             env=child_environment(HOME=str(self.directory), **variables),
             cwd=self.directory,
             capture_output=True,
             text=True,
-            timeout=_DEADLINE,
+            timeout=_TIMEOUT_SECONDS,
             check=False,
             user=None if self._user is None else self._user.pw_uid,
             group=None if self._user is None else self._user.pw_gid,
@@ -364,7 +364,7 @@ class PostgreSQL:
         self._remove()
 
 
-def _user() -> pwd.struct_passwd | None:
+def _server_user() -> pwd.struct_passwd | None:
     """Return the user to run the server as, or None for the current user."""
     if os.geteuid() != 0:
         return None
@@ -374,7 +374,7 @@ def _user() -> pwd.struct_passwd | None:
     raise BenchError("PostgreSQL cannot run as root, and neither user postgres nor nobody exists")
 
 
-def _family(postmaster: int) -> list[int]:
+def _server_pids(postmaster: int) -> list[int]:
     """Return the PIDs of the postmaster and its children.
 
     The postmaster comes first, so that once signalled it forks no more. Each child has its own
@@ -392,17 +392,17 @@ def _family(postmaster: int) -> list[int]:
     return found
 
 
-def _wait_gone(processes: Iterable[int]) -> None:
+def _wait_exited(processes: Iterable[int]) -> None:
     """Wait until *processes* have exited or are zombies, freeing shared memory and the port."""
-    give_up = time.monotonic() + _DEADLINE
+    deadline = time.monotonic() + _TIMEOUT_SECONDS
     for process in processes:
-        while _lives(process):
-            if time.monotonic() > give_up:
+        while _is_alive(process):
+            if time.monotonic() > deadline:
                 raise BenchError(f"timed out waiting for PostgreSQL process {process} to exit")
             time.sleep(_POLL_SECONDS)
 
 
-def _lives(process: int) -> bool:
+def _is_alive(process: int) -> bool:
     try:
         state = Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()[0]
     except OSError:

@@ -15,11 +15,11 @@ import time
 from types import TracebackType
 from typing import Self
 
+from bench.backends.proxy import Proxy
 from bench.harness import BenchError
-from bench.proxy import Proxy
 from bench.servers.postgresql import PostgreSQL
 
-_DEADLINE = 300.0
+_TIMEOUT_SECONDS = 300.0
 _POLL_SECONDS = 0.02
 _SETTINGS = {
     # Lets pg_rewind roll a former primary back to the point of divergence.
@@ -29,7 +29,7 @@ _SETTINGS = {
     # Reconnect quickly: the default of five seconds would dominate a round.
     "wal_retrieve_retry_interval": "'200ms'",
 }
-_NAMES = "synchronous_standby_names"
+_SYNC_STANDBY_SETTING = "synchronous_standby_names"
 
 
 class PostgresqlPair:
@@ -45,26 +45,26 @@ class PostgresqlPair:
         self._rtt = rtt
         self._durable = durable
         self._stack = contextlib.ExitStack()
-        self._ways: dict[int, Proxy] = {}
+        self._proxies: dict[int, Proxy] = {}
         """The replication proxy in front of each server, by server port."""
-        self.is_apart = False
+        self.needs_rejoin = False
 
     def __enter__(self) -> Self:
         with contextlib.ExitStack() as stack:
             self.primary = stack.enter_context(
                 PostgreSQL(settings=_SETTINGS, durable=self._durable)
             )
-            self._make_way(stack, self.primary)
+            self._start_proxy(stack, self.primary)
             self.standby = stack.enter_context(
                 PostgreSQL(
                     settings=_SETTINGS,
                     durable=self._durable,
                     standby_of=self.primary,
-                    through=self._ways[self.primary.port].port,
+                    proxy_port=self._proxies[self.primary.port].port,
                 )
             )
-            self._make_way(stack, self.standby)
-            self._wait_following()
+            self._start_proxy(stack, self.standby)
+            self._wait_replicating()
             self._stack = stack.pop_all()
         return self
 
@@ -76,63 +76,63 @@ class PostgresqlPair:
     ) -> None:
         self._stack.close()
 
-    def _make_way(self, stack: contextlib.ExitStack, server: PostgreSQL) -> None:
-        way = Proxy(("127.0.0.1", server.port), rtt=self._rtt)
-        self._ways[server.port] = stack.enter_context(way)
+    def _start_proxy(self, stack: contextlib.ExitStack, server: PostgreSQL) -> None:
+        proxy = Proxy(("127.0.0.1", server.port), rtt=self._rtt)
+        self._proxies[server.port] = stack.enter_context(proxy)
 
     def promote(self) -> None:
         """Promote the standby to a primary with no synchronous standby, and wait for it."""
-        self.is_apart = True
+        self.needs_rejoin = True
         self.standby.promote()
         self.primary, self.standby = self.standby, self.primary
         if self.synchronous:
-            self.primary.set(_NAMES, "")
+            self.primary.set(_SYNC_STANDBY_SETTING, "")
 
     def stall(self) -> None:
         """Hold replication traffic in the proxies until it is dropped or :meth:`partition`."""
-        for way in self._ways.values():
-            way.mode("silent")
+        for proxy in self._proxies.values():
+            proxy.mode("silent")
 
-    def lose(self) -> None:
+    def drop_in_flight(self) -> None:
         """Drop the replication traffic in flight, then forward normally again."""
-        for way in self._ways.values():
-            way.cut()
-            way.mode("pass")
+        for proxy in self._proxies.values():
+            proxy.reset_connections()
+            proxy.mode("pass")
 
-    def part(self) -> None:
+    def partition(self) -> None:
         """Block all traffic between the two servers until :meth:`rejoin`."""
-        self.is_apart = True
-        for way in self._ways.values():
-            way.mode("refuse")
-            way.cut()
+        self.needs_rejoin = True
+        for proxy in self._proxies.values():
+            proxy.mode("refuse")
+            proxy.reset_connections()
 
     def rejoin(self) -> None:
         """Make the former primary a standby and wait until it replicates, or raise BenchError."""
-        for way in self._ways.values():
-            way.mode("pass")
+        for proxy in self._proxies.values():
+            proxy.mode("pass")
         self.standby.kill()
-        self.standby.follow(self.primary, through=self._ways[self.primary.port].port)
+        self.standby.follow(self.primary, proxy_port=self._proxies[self.primary.port].port)
         self.standby.start()
-        self._wait_following()
-        self.is_apart = False
+        self._wait_replicating()
+        self.needs_rejoin = False
 
-    def _wait_following(self) -> None:
-        self._wait("state = 'streaming'")
+    def _wait_replicating(self) -> None:
+        self._wait_standby_state("state = 'streaming'")
         if self.synchronous:
-            self.primary.set(_NAMES, "*")
-            self._wait("sync_state = 'sync'")
+            self.primary.set(_SYNC_STANDBY_SETTING, "*")
+            self._wait_standby_state("sync_state = 'sync'")
 
-    def _wait(self, condition: str) -> None:
-        give_up = time.monotonic() + _DEADLINE
+    def _wait_standby_state(self, condition: str) -> None:
+        deadline = time.monotonic() + _TIMEOUT_SECONDS
         query = f"SELECT count(*) FROM pg_stat_replication WHERE {condition}"
         while self.primary.psql(query, database="postgres") != "1":
-            if time.monotonic() > give_up or not self.standby.running:
+            if time.monotonic() > deadline or not self.standby.running:
                 raise BenchError(
                     f"the standby is not replicating:\n{self.standby.log.read_text()[-2000:]}"
                 )
             time.sleep(_POLL_SECONDS)
 
-    def return_alone(self) -> None:
+    def start_split_brain(self) -> None:
         """Restart the former primary without a standby, so that both servers accept writes."""
-        self.standby.set_at_rest(_NAMES, "")
+        self.standby.set_offline(_SYNC_STANDBY_SETTING, "")
         self.standby.start()

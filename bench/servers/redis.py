@@ -27,14 +27,14 @@ from types import TracebackType
 from typing import BinaryIO, Self
 
 from bench.harness import BenchError, child_environment
-from bench.processes import free_port, program
+from bench.processes import find_program, free_port
 from bench.servers.tls import Tls
 
 Reply = str | int | bytes | None | list["Reply"]
 
-_DEADLINE = 120.0
+_TIMEOUT_SECONDS = 120.0
 _POLL_SECONDS = 0.002
-_TURNS = 5
+_MAX_START_ATTEMPTS = 5
 """Another process may take the chosen port first; each attempt picks a new one."""
 
 
@@ -58,7 +58,7 @@ class RedisServer:
         config: Sequence[str] = (),
     ) -> None:
         """Start the server and wait until it responds; raise BenchError if it does not."""
-        self._program = program("redis-server", "redis-server")
+        self._program = find_program("redis-server", "redis-server")
         self.directory = Path(tempfile.mkdtemp(prefix="redis-"))
         self.tls = Tls(self.directory / "tls") if tls else None
         self._users = dict(users or {})
@@ -89,15 +89,19 @@ class RedisServer:
         """Start the server on its previous port unless it is running; raise BenchError on failure."""
         if self._process is not None:
             return
-        again = self.port
-        for turn in range(1, _TURNS + 1):
-            self.port = again or free_port()
+        previous_port = self.port
+        for attempt in range(1, _MAX_START_ATTEMPTS + 1):
+            self.port = previous_port or free_port()
             self._launch()
             try:
                 self._wait_ready()
             except BenchError:
                 self.kill()
-                if again or turn == _TURNS or "Address already in use" not in self.log():
+                if (
+                    previous_port
+                    or attempt == _MAX_START_ATTEMPTS
+                    or "Address already in use" not in self.log()
+                ):
                     raise
             else:
                 return
@@ -148,10 +152,10 @@ class RedisServer:
         return lines + self._config
 
     def _wait_ready(self) -> None:
-        give_up = time.monotonic() + _DEADLINE
+        deadline = time.monotonic() + _TIMEOUT_SECONDS
         while True:
             assert self._process is not None
-            if self._process.poll() is not None or time.monotonic() > give_up:
+            if self._process.poll() is not None or time.monotonic() > deadline:
                 raise BenchError(f"redis-server did not start:\n{self.log()[-2000:]}")
             with contextlib.suppress(OSError, BenchError):
                 # While it reads its append-only file it answers LOADING.
@@ -166,7 +170,7 @@ class RedisServer:
         self.resume()
         self._process.terminate()
         try:
-            self._process.wait(_DEADLINE)
+            self._process.wait(_TIMEOUT_SECONDS)
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
@@ -209,12 +213,12 @@ class RedisServer:
         timeout.
         """
         with socket.socket(socket.AF_UNIX) as connection:
-            connection.settimeout(_DEADLINE)
+            connection.settimeout(_TIMEOUT_SECONDS)
             connection.connect(str(self.directory / "control"))
             connection.sendall(_encode("AUTH", "control", self._control) + _encode(*words))
             with connection.makefile("rb") as stream:
-                _decode(stream)
-                return _decode(stream)
+                _read_reply(stream)
+                return _read_reply(stream)
 
     def close(self) -> None:
         """Kill the server and remove its directory. Idempotent."""
@@ -239,7 +243,7 @@ def _encode(*words: str | bytes | int) -> bytes:
     return b"*%d\r\n" % len(packed) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in packed)
 
 
-def _decode(stream: BinaryIO) -> Reply:
+def _read_reply(stream: BinaryIO) -> Reply:
     line = stream.readline()
     if not line.endswith(b"\r\n"):
         raise BenchError("redis-server closed the control connection")
@@ -254,5 +258,5 @@ def _decode(stream: BinaryIO) -> Reply:
         case b"$":
             return None if rest == b"-1" else stream.read(int(rest) + 2)[:-2]
         case b"*":
-            return [_decode(stream) for _ in range(int(rest))]
+            return [_read_reply(stream) for _ in range(int(rest))]
     raise BenchError(f"unexpected reply from redis-server: {line!r}")

@@ -19,9 +19,9 @@ from types import TracebackType
 from typing import Self
 
 from bench.harness import BenchError
-from bench.processes import program
+from bench.processes import find_program
 
-_DEADLINE = 120.0
+_TIMEOUT_SECONDS = 120.0
 _MODULES = (
     Path("/usr/lib/softhsm/libsofthsm2.so"),
     *Path("/usr/lib").glob("*/softhsm/libsofthsm2.so"),
@@ -29,7 +29,7 @@ _MODULES = (
 )
 
 
-def module() -> Path:
+def find_module() -> Path:
     """Return the path of the SoftHSM library; raise BenchError if it is not installed."""
     for path in _MODULES:
         if path.exists():
@@ -44,7 +44,7 @@ class SoftHsm:
     """
 
     def __init__(self, label: str = "novacron", *, directory: Path | None = None) -> None:
-        self.module = module()
+        self.module = find_module()
         self.label = label
         self.pin = "user-pin-of-the-tests"
         self.so_pin = "officers-pin-of-the-tests"
@@ -53,12 +53,12 @@ class SoftHsm:
         self._configuration = self.directory / "softhsm2.conf"
         self.pin_file = self.directory / "pin"
         try:
-            self._make()
+            self._initialize()
         except BaseException:
             self.close()
             raise
 
-    def _make(self) -> None:
+    def _initialize(self) -> None:
         tokens = self.directory / "tokens"
         tokens.mkdir()
         self._configuration.write_text(
@@ -69,22 +69,22 @@ class SoftHsm:
         )
         self.pin_file.touch(mode=0o600)
         self.pin_file.write_text(f"{self.pin}\n")
-        self.add(self.label)
+        self.add_token(self.label)
 
-    def add(self, label: str) -> None:
+    def add_token(self, label: str) -> None:
         """Initialise one more token, with the same PINs."""
-        self._run("--init-token", "--free", "--label", label, *self._pins())
+        self._run("--init-token", "--free", "--label", label, *self._pin_arguments())
 
-    def _pins(self) -> tuple[str, ...]:
+    def _pin_arguments(self) -> tuple[str, ...]:
         return ("--pin", self.pin, "--so-pin", self.so_pin)
 
     def _run(self, *arguments: str) -> None:
         result = subprocess.run(
-            [program("softhsm2-util", "softhsm2"), *arguments],
+            [find_program("softhsm2-util", "softhsm2"), *arguments],
             env={**os.environ, **self.environment},
             capture_output=True,
             text=True,
-            timeout=_DEADLINE,
+            timeout=_TIMEOUT_SECONDS,
             check=False,
         )
         if result.returncode:

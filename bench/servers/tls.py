@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench.authority import Authority
+from bench.nodes.authority import Authority
 
 NAMES = ("localhost", "127.0.0.1")
 

@@ -33,12 +33,12 @@ name, before and after the change. Resources are the kinds that a caller can be 
 """
 
 
-def _roles(rule: Rule) -> str:
+def _format_roles(rule: Rule) -> str:
     roles = [rule.role.value] if rule.role is not None else []
     return ", ".join(roles + (["node"] if rule.node else []))
 
 
-def _asked(action: str) -> str:
+def _format_routes(action: str) -> str:
     routes = [
         f"`{row.method} {PREFIX}{row.path}`"
         for row in Router(cast(Services, None)).operations
@@ -46,7 +46,7 @@ def _asked(action: str) -> str:
     ]
     streams = [
         f"stream `{PREFIX}{row.path}`"
-        for row in Streams(cast(Services, None)).rows()
+        for row in Streams(cast(Services, None)).list_operations()
         if row.action == action
     ]
     return ", ".join(routes + streams) or "a peer"
@@ -54,8 +54,8 @@ def _asked(action: str) -> str:
 
 def rendered() -> str:
     lines = [
-        f"| `{action}` | {_roles(rule)} | {'yes' if rule.changes else ''} | "
-        f"{', '.join(rule.resources)} | {_asked(action)} |"
+        f"| `{action}` | {_format_roles(rule)} | {'yes' if rule.changes else ''} | "
+        f"{', '.join(rule.resources)} | {_format_routes(action)} |"
         for action, rule in sorted(RULES.items())
     ]
     kinds = f"\nKinds of resource: {', '.join(f'`{kind}:NAME`' for kind in KINDS)}.\n"

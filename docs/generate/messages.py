@@ -52,7 +52,7 @@ TITLES = {
 }
 
 
-READABLE = {
+PLACEHOLDER_NAMES = {
     "geteuid": "user",
     "getpid": "pid",
     "st uid": "user",
@@ -72,15 +72,15 @@ class Message:
     key: str
 
 
-def _filled_in(node: ast.expr) -> str:
+def _placeholder_name(node: ast.expr) -> str:
     """Return the placeholder name for a run-time expression."""
     match node:
         case ast.Call(func=ast.Name(id="str" | "repr" | "oct" | "int" | "len"), args=[inner, *_]):
-            return _filled_in(inner)
+            return _placeholder_name(inner)
         case ast.Call(func=ast.Attribute(attr="join"), args=[inner]):
-            return _filled_in(inner)
+            return _placeholder_name(inner)
         case ast.Attribute(value=owner, attr="parent"):
-            return f"directory of {_filled_in(owner)}"
+            return f"directory of {_placeholder_name(owner)}"
         case ast.Call(func=ast.Name(id="getattr")):
             return "why"
         case ast.Attribute(value=ast.Name(id="self" | "cls"), attr="name"):
@@ -88,25 +88,25 @@ def _filled_in(node: ast.expr) -> str:
         case ast.Attribute(value=owner, attr="name" | "root" | "value" | "path") if not (
             isinstance(owner, ast.Name) and owner.id in {"self", "cls"}
         ):
-            return _filled_in(owner)
+            return _placeholder_name(owner)
         case ast.Attribute(attr=name) | ast.Name(id=name):
             words = name.strip("_").replace("_", " ")
-            return READABLE.get(words, words.lower() if words.isupper() else words)
+            return PLACEHOLDER_NAMES.get(words, words.lower() if words.isupper() else words)
         case ast.Call(func=function):
-            return _filled_in(function)
+            return _placeholder_name(function)
         case ast.Subscript(value=owner):
-            return _filled_in(owner)
+            return _placeholder_name(owner)
         case ast.BoolOp(values=[first, *_]) | ast.BinOp(left=first):
-            return _filled_in(first)
+            return _placeholder_name(first)
         case ast.GeneratorExp(elt=element) | ast.ListComp(elt=element):
-            return _filled_in(element)
+            return _placeholder_name(element)
     return "value"
 
 
-FOREIGN = {"exc", "error", "strerror", "reason", "why", "detail", "cause", "failure"}
+EXTERNAL_TEXT_NAMES = {"exc", "error", "strerror", "reason", "why", "detail", "cause", "failure"}
 
 
-def _text(node: ast.expr | None, local: dict[str, ast.expr]) -> str:
+def _render_expression(node: ast.expr | None, local: dict[str, ast.expr]) -> str:
     """Render *node* as text with ‹placeholders›, resolving the variables in *local*."""
     match node:
         case None:
@@ -114,24 +114,28 @@ def _text(node: ast.expr | None, local: dict[str, ast.expr]) -> str:
         case ast.Constant(value=value):
             return str(value) if value is not None else ""
         case ast.JoinedStr(values=pieces):
-            return "".join(_text(piece, local) for piece in pieces)
+            return "".join(_render_expression(piece, local) for piece in pieces)
         case ast.FormattedValue(value=ast.Constant(value=value)):
             return str(value)
         case ast.FormattedValue(value=inner):
-            return _text(inner, local)
+            return _render_expression(inner, local)
         case ast.BinOp(left=left, op=ast.Add(), right=right):
-            return _text(left, local) + _text(right, local)
+            return _render_expression(left, local) + _render_expression(right, local)
         case ast.IfExp(body=body, orelse=other):
-            choices = [text for text in (_text(body, local), _text(other, local)) if text]
+            choices = [
+                text
+                for text in (_render_expression(body, local), _render_expression(other, local))
+                if text
+            ]
             return " / ".join(choices)
         case ast.Name(id=name) if name in local:
             rest = {key: value for key, value in local.items() if key != name}
-            return _text(local[name], rest)
-    name = _filled_in(node)
-    return "…" if name in FOREIGN else f"‹{name}›"
+            return _render_expression(local[name], rest)
+    name = _placeholder_name(node)
+    return "…" if name in EXTERNAL_TEXT_NAMES else f"‹{name}›"
 
 
-def _variables(function: ast.AST) -> dict[str, ast.expr]:
+def _string_variables(function: ast.AST) -> dict[str, ast.expr]:
     """Return the variables of *function* that are assigned exactly once, to a string."""
     found: dict[str, list[ast.expr]] = {}
     for node in ast.walk(function):
@@ -157,7 +161,7 @@ def messages_in(source: str, package: str) -> set[Message]:
     }
     scopes = [n for n in ast.walk(tree) if isinstance(n, ast.FunctionDef | ast.AsyncFunctionDef)]
     for scope in scopes:
-        local = constants | _variables(scope)
+        local = constants | _string_variables(scope)
         for call in ast.walk(scope):
             if not isinstance(call, ast.Call):
                 continue
@@ -166,7 +170,8 @@ def messages_in(source: str, package: str) -> set[Message]:
             if "remedy" not in given or what is None:
                 continue
             texts = [
-                _text(node, local) for node in (what, *map(given.get, ("why", "remedy", "key")))
+                _render_expression(node, local)
+                for node in (what, *map(given.get, ("why", "remedy", "key")))
             ]
             # Skip calls that only forward another message.
             if texts[0].startswith("‹") and texts[0].endswith("›") and texts[0].count("‹") == 1:
@@ -185,7 +190,7 @@ def messages() -> list[Message]:
     return sorted(found, key=lambda one: (one.package, one.what.lower(), one.why, one.remedy))
 
 
-def _escaped(text: str) -> str:
+def _escape_markdown(text: str) -> str:
     return text.replace("<", "&lt;").replace("*", "\\*")
 
 
@@ -194,9 +199,9 @@ def _has_words(text: str) -> bool:
     return any(letter.isalpha() for letter in re.sub("‹.*?›", "", text))
 
 
-def _advice(message: Message) -> str:
+def _format_cause_and_remedy(message: Message) -> str:
     parts = ((message.why, "{}"), (message.remedy, "→ {}"), (message.key, "({})"))
-    return _escaped(" ".join(form.format(text) for text, form in parts if _has_words(text)))
+    return _escape_markdown(" ".join(form.format(text) for text, form in parts if _has_words(text)))
 
 
 def rendered() -> str:
@@ -204,9 +209,9 @@ def rendered() -> str:
     for package, of_package in groupby(messages(), lambda one: one.package):
         lines += ["", f"## {TITLES.get(package, package)}", ""]
         for what, cases in groupby(of_package, lambda one: one.what):
-            advice = sorted({_advice(one) for one in cases} - {""})
+            advice = sorted({_format_cause_and_remedy(one) for one in cases} - {""})
             separator = "\n  - " if len(advice) > 1 else " "
-            lines.append(separator.join([f"- **{_escaped(what)}**", *advice]))
+            lines.append(separator.join([f"- **{_escape_markdown(what)}**", *advice]))
     return "\n".join(lines) + "\n"
 
 

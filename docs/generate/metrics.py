@@ -33,7 +33,7 @@ Besides these, `process_*` are the Prometheus client's standard process metrics.
 |---|---|---|---|
 """
 
-OUTSIDE = re.compile(r"\.(cli|migrations)(\.|$)")
+SKIPPED_MODULES = re.compile(r"\.(cli|migrations)(\.|$)")
 
 PROCESS_METRICS = (
     "process_cpu_seconds_total",
@@ -49,7 +49,7 @@ def metrics() -> dict[str, tuple[str, str, tuple[str, ...]]]:
     """Map the name of every metric that a node can export to its kind, help and labels."""
     for module in pkgutil.walk_packages(novacron.__path__, "novacron."):
         # Programs, commands and migration scripts are not part of a running node.
-        if not module.name.endswith(".__main__") and not OUTSIDE.search(module.name):
+        if not module.name.endswith(".__main__") and not SKIPPED_MODULES.search(module.name):
             importlib.import_module(module.name)
     found: dict[str, tuple[str, str, tuple[str, ...]]] = {}
     for family in observe.collect():

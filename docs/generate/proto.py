@@ -21,8 +21,15 @@ from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
 from grpc_tools import protoc
 
-from novacron.api.grpc.methods import OTHERS, PACKAGE, WRAPPED, Method, camel_case, methods
-from novacron.api.operations import Operation, answers
+from novacron.api.grpc.methods import (
+    EXTRA_FIELD,
+    PACKAGE,
+    WRAPPER_FIELD,
+    Method,
+    camel_case,
+    list_methods,
+)
+from novacron.api.operations import Operation, responses
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
 from novacron.security.access.policy import RULES
@@ -65,14 +72,14 @@ CHUNK = {
     },
     "required": ["data", "sha256"],
 }
-ABOUT = {
+DESCRIPTION_OVERRIDES = {
     "EventWatch": "Stream events as they occur. The first message is sent immediately. To resume, pass the last `next` as `after`.",
     "TaskWatch": "Stream a task's current state and every change until the task ends.",
     "ImageUpload": "Upload an image from the client.",
     "VmExport": "Export a VM as an archive, for backup or import elsewhere.",
 }
 """Descriptions for methods that their handler's docstring does not fit."""
-OPENING = " The first message has the parameters, the others `data`."
+CLIENT_STREAM_NOTE = " The first message has the parameters, the others `data`."
 
 Schema = dict[str, Any]
 
@@ -85,63 +92,63 @@ class Messages:
         self._shapes: dict[str, list[str]] = {}
         self.texts: dict[str, list[str]] = {}
 
-    def add(self, name: str, schema: Schema, asked: bool) -> None:
+    def add(self, name: str, schema: Schema, is_request: bool) -> None:
         """Add the messages for a record and its nested records."""
-        known = schema.get("$defs", {})
-        for inner, record in known.items():
+        definitions = schema.get("$defs", {})
+        for inner, record in definitions.items():
             if "properties" in record:
-                self._add(_name(inner, asked), record, known, asked)
+                self._add(_message_name(inner, is_request), record, definitions, is_request)
         if "$ref" not in schema:
-            self._add(name, schema, known, asked)
+            self._add(name, schema, definitions, is_request)
 
-    def _add(self, name: str, record: Schema, known: Schema, asked: bool) -> None:
+    def _add(self, name: str, record: Schema, definitions: Schema, is_request: bool) -> None:
         properties = dict(record.get("properties", {}))
-        if record.get("additionalProperties") and not asked:
-            properties[OTHERS] = {
+        if record.get("additionalProperties") and not is_request:
+            properties[EXTRA_FIELD] = {
                 "type": "object",
                 "description": "Any additional fields of the REST response.",
             }
         fields, wrappers = {}, []
         for field, schema in properties.items():
-            kind = _type(schema, known, asked)
+            kind = _protobuf_type(schema, definitions, is_request)
             nullable = {"type": "null"} in schema.get("anyOf", ())
             if kind in SCALARS.values():
-                if asked or nullable:
+                if is_request or nullable:
                     kind = f"optional {kind}"
-            elif asked and _is_collection(kind) and (nullable or schema.get("default")):
-                wrappers.append(f"  message {camel_case(field)} {{ {kind} {WRAPPED} = 1; }}")
+            elif is_request and _is_collection(kind) and (nullable or schema.get("default")):
+                wrappers.append(f"  message {camel_case(field)} {{ {kind} {WRAPPER_FIELD} = 1; }}")
                 kind = camel_case(field)
-            required = asked and field in record.get("required", ())
-            fields[f"{kind} {field}"] = _about(schema, required, asked)
+            required = is_request and field in record.get("required", ())
+            fields[f"{kind} {field}"] = _describe_field(schema, required, is_request)
         if self._shapes.setdefault(name, list(fields)) != list(fields):
             raise SystemExit(f"two different records are called {name}: rename one")
         self.texts[name] = [
-            *_comment(record.get("description", ""), ""),
+            *_format_comment(record.get("description", ""), ""),
             f"message {name} {{",
             *wrappers,
-            *_numbered(fields, self._before.get(name, "")),
+            *_number_fields(fields, self._before.get(name, "")),
             "}",
         ]
 
 
-def _numbered(fields: dict[str, str], before: str) -> Iterable[str]:
+def _number_fields(fields: dict[str, str], before: str) -> Iterable[str]:
     found = re.findall(r"^  (?:optional )?(\w.*) = (\d+);$", before, re.M)
     numbers = {field: int(number) for field, number in found}
     reserved = [int(number) for number in re.findall(r"^  reserved (\d+);$", before, re.M)]
     highest = max([0, *numbers.values(), *reserved])
     for field, about in fields.items():
         number = numbers.pop(field.removeprefix("optional "), None) or (highest := highest + 1)
-        yield from _comment(about, "  ")
+        yield from _format_comment(about, "  ")
         yield f"  {field} = {number};"
     for number in sorted([*reserved, *numbers.values()]):
         yield f"  reserved {number};"
 
 
-def _name(record: str, asked: bool) -> str:
-    return f"{record}Input" if asked else record
+def _message_name(record: str, is_request: bool) -> str:
+    return f"{record}Input" if is_request else record
 
 
-def _choices(schema: Schema) -> list[Schema]:
+def _non_null_variants(schema: Schema) -> list[Schema]:
     return [one for one in schema.get("anyOf", [schema]) if one != {"type": "null"}]
 
 
@@ -149,74 +156,84 @@ def _is_collection(kind: str) -> bool:
     return kind.startswith(("repeated ", "map<"))
 
 
-def _type(schema: Schema, known: Schema, asked: bool) -> str:
+def _protobuf_type(schema: Schema, definitions: Schema, is_request: bool) -> str:
     """Return the protobuf type for a JSON schema, falling back to google.protobuf.Value."""
     if "anyOf" in schema:
-        kinds = {_type(one, known, asked) for one in _choices(schema)}
+        kinds = {_protobuf_type(one, definitions, is_request) for one in _non_null_variants(schema)}
         return kinds.pop() if len(kinds) == 1 else VALUE
     if "$ref" in schema:
         name = schema["$ref"].rpartition("/")[2]
-        is_record = "properties" in known[name]
-        return _name(name, asked) if is_record else _type(known[name], known, asked)
+        is_record = "properties" in definitions[name]
+        return (
+            _message_name(name, is_request)
+            if is_record
+            else _protobuf_type(definitions[name], definitions, is_request)
+        )
     kind = schema.get("type", "")
     if kind not in ("array", "object"):
         return SCALARS.get(kind, VALUE)
     inner = schema.get("items" if kind == "array" else "additionalProperties")
-    each = _type(inner, known, asked) if isinstance(inner, dict) and "anyOf" not in inner else VALUE
+    each = (
+        _protobuf_type(inner, definitions, is_request)
+        if isinstance(inner, dict) and "anyOf" not in inner
+        else VALUE
+    )
     each = VALUE if _is_collection(each) else each
     if kind == "array":
         return f"repeated {each}"
     return STRUCT if each == VALUE else f"map<string, {each}>"
 
 
-def _about(schema: Schema, required: bool, asked: bool) -> str:
+def _describe_field(schema: Schema, required: bool, is_request: bool) -> str:
     words = [schema.get("description", "")]
     # Strings, not enums: a newer node may return values unknown to the forwarding node.
-    if values := [str(value) for one in _choices(schema) for value in one.get("enum", ())]:
+    if values := [
+        str(value) for one in _non_null_variants(schema) for value in one.get("enum", ())
+    ]:
         words.append(f"One of: {', '.join(values)}.")
     if required:
         words.append("Required.")
-    elif asked and schema.get("default"):
+    elif is_request and schema.get("default"):
         words.append(f"Default: {json.dumps(schema['default'])}.")
     return " ".join(words)
 
 
-def _comment(text: str, indent: str) -> list[str]:
+def _format_comment(text: str, indent: str) -> list[str]:
     return [f"{indent}// {line}" for line in textwrap.wrap(" ".join(text.split()), 95)]
 
 
-def _rpc(method: Method, messages: Messages) -> list[str]:
+def _render_rpc(method: Method, messages: Messages) -> list[str]:
     row = method.row
     request = row.request_record().model_json_schema()
     request.pop("description", None)
-    about = ABOUT.get(method.name) or inspect.getdoc(row.handler) or ""
+    about = DESCRIPTION_OVERRIDES.get(method.name) or inspect.getdoc(row.handler) or ""
     if method.kind == "watch":
         del request["properties"]["wait"]
-    if method.takes_stream:
+    if method.is_client_streaming:
         request["properties"]["data"] = DATA
-        about += OPENING
+        about += CLIENT_STREAM_NOTE
     if method.kind == "upload":
         request["properties"]["end"] = END
-    messages.add(f"{method.name}Request", request, asked=True)
-    answer, schema = "Chunk", CHUNK
+    messages.add(f"{method.name}Request", request, is_request=True)
+    response, schema = "Chunk", CHUNK
     if isinstance(row, Operation) or row.uploads:
-        record = row.answer_record() if isinstance(row, Operation) else answers.TaskStarted
-        answer, schema = record.__name__, record.model_json_schema(mode="serialization")
-    messages.add(answer, schema, asked=False)
+        record = row.answer_record() if isinstance(row, Operation) else responses.TaskStarted
+        response, schema = record.__name__, record.model_json_schema(mode="serialization")
+    messages.add(response, schema, is_request=False)
     if role := RULES[row.action].role:
         about += f" Role: {role.value}."
     # With its package: a method may have the name of a message.
-    takes = f"{'stream ' * method.takes_stream}{method.name}Request"
-    gives = f"{'stream ' * method.gives_stream}{PACKAGE}.{answer}"
-    return [*_comment(about, "  "), f"  rpc {method.name}({takes}) returns ({gives});"]
+    takes = f"{'stream ' * method.is_client_streaming}{method.name}Request"
+    gives = f"{'stream ' * method.is_server_streaming}{PACKAGE}.{response}"
+    return [*_format_comment(about, "  "), f"  rpc {method.name}({takes}) returns ({gives});"]
 
 
 def rendered(before: str) -> str:
     messages = Messages(before)
     nothing = cast(Any, None)
     lines = [HEAD, "service NovaCron {"]
-    for method in methods(Router(nothing).operations, Streams(nothing).rows()):
-        lines += _rpc(method, messages)
+    for method in list_methods(Router(nothing).operations, Streams(nothing).list_operations()):
+        lines += _render_rpc(method, messages)
     lines.append("}")
     for _, text in sorted(messages.texts.items()):
         lines += ["", *text]

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, cast
 
 from novacron.api.component import Services
-from novacron.api.operations.operation import audited_as
-from novacron.api.rest.openapi import document
+from novacron.api.operations.operation import audit_action
+from novacron.api.rest.openapi import build_document
 from novacron.api.rest.problems import STATUS
 from novacron.api.rest.router import PREFIX, Router
 from novacron.security import Rule
@@ -48,16 +48,16 @@ are recorded in the audit log under the given name, before and after they run.
 """
 
 
-def _call(method: str, path: str) -> str:
+def _format_call(method: str, path: str) -> str:
     return f"`{method} {path}`"
 
 
-def _role(rule: Rule) -> str:
+def _format_roles(rule: Rule) -> str:
     roles = ([rule.role.value] if rule.role is not None else []) + (["node"] if rule.node else [])
     return ", ".join(roles)
 
 
-def _member(name: str, form: str, meaning: str) -> str:
+def _format_field(name: str, form: str, meaning: str) -> str:
     return f"- `{name}` ({form}){': ' if meaning else ''}{meaning}"
 
 
@@ -67,12 +67,14 @@ def _parameters(operation: dict[str, Any], place: str) -> dict[str, str]:
     for one in operation.get("parameters", ()):
         if one["in"] == place:
             default = one["schema"].get("default")
-            form = f"{place}, {_type(one['schema'])}{f', default {default}' if default else ''}"
-            lines[one["name"]] = _member(one["name"], form, one["description"])
+            form = (
+                f"{place}, {_format_type(one['schema'])}{f', default {default}' if default else ''}"
+            )
+            lines[one["name"]] = _format_field(one["name"], form, one["description"])
     return lines
 
 
-def _common(operations: list[dict[str, Any]]) -> list[str]:
+def _common_parameters(operations: list[dict[str, Any]]) -> list[str]:
     """Return the most frequent line for each path parameter that several calls share."""
     counts = Counter(item for one in operations for item in _parameters(one, "path").items())
     return sorted(dict(item for item, count in counts.most_common()[::-1] if count > 2).values())
@@ -83,15 +85,15 @@ def _own_parameters(operation: dict[str, Any], common: list[str]) -> list[str]:
     return [line for line in lines.values() if line not in common]
 
 
-def _body(schema: dict[str, Any]) -> list[str]:
+def _format_body_fields(schema: dict[str, Any]) -> list[str]:
     lines = []
     for name, member in schema["properties"].items():
-        form = _type(member)
+        form = _format_type(member)
         if name in schema.get("required", ()):
             form += ", required"
         elif member["default"] is not None:
             form += f", default {json.dumps(member['default'])}"
-        lines.append(_member(name, form, member.get("description", "")))
+        lines.append(_format_field(name, form, member.get("description", "")))
     return lines
 
 
@@ -104,23 +106,23 @@ def _sections(calls: dict[str, list[str]]) -> list[str]:
     return [f"\n### {', '.join(names)}\n\n{text}" for text, names in alike.items()]
 
 
-def _type(member: dict[str, Any]) -> str:
+def _format_type(member: dict[str, Any]) -> str:
     if "enum" in member:
         return ", ".join(f"`{value}`" for value in member["enum"])
     if "allOf" in member or "$ref" in member:
-        return _linked(member.get("$ref") or member["allOf"][0]["$ref"])
+        return _link_to_schema(member.get("$ref") or member["allOf"][0]["$ref"])
     if "anyOf" in member:
-        return " or ".join(_type(one) for one in member["anyOf"])
+        return " or ".join(_format_type(one) for one in member["anyOf"])
     if "type" not in member:
         return "any"
     if member["type"] == "array":
-        return f"array of {_type(member['items'])}"
+        return f"array of {_format_type(member['items'])}"
     kinds = [member["type"]] if isinstance(member["type"], str) else member["type"]
     pattern = f" `{member['pattern']}`" if "pattern" in member else ""
     return " or ".join(kinds) + pattern
 
 
-def _answers(schemas: dict[str, Any], bodies: set[str]) -> list[str]:
+def _render_schemas(schemas: dict[str, Any], bodies: set[str]) -> list[str]:
     """Render the response and nested schemas, skipping the request *bodies* listed earlier."""
     lines = []
     listed: dict[str, set[str]] = {}
@@ -129,9 +131,9 @@ def _answers(schemas: dict[str, Any], bodies: set[str]) -> list[str]:
             continue
         members = []
         for member, of in schema["properties"].items():
-            members.append(_member(member, _type(of), of.get("description", "")))
+            members.append(_format_field(member, _format_type(of), of.get("description", "")))
             members += [
-                _member(f"{member}.{inner}", _type(part), part["description"])
+                _format_field(f"{member}.{inner}", _format_type(part), part["description"])
                 for inner, part in of.get("properties", {}).items()
             ]
         bases = [one for one, its in listed.items() if len(its) > 3 and its <= set(members)]
@@ -139,26 +141,26 @@ def _answers(schemas: dict[str, Any], bodies: set[str]) -> list[str]:
         if bases:
             base = max(bases, key=lambda one: len(listed[one]))
             own = [line for line in members if line not in listed[base]]
-            members = [f"- all fields of {_linked(base)}", *own]
+            members = [f"- all fields of {_link_to_schema(base)}", *own]
         lines += [f"\n### {name}\n", f"{schema['description']}\n", *members]
     return lines
 
 
-def _answered(operation: dict[str, Any]) -> str:
+def _describe_response(operation: dict[str, Any]) -> str:
     """Return a sentence that links to the operation's response schema, if it has one."""
     for response in operation["responses"].values():
         schema = response.get("content", {}).get("application/json", {}).get("schema", {})
         if "$ref" in schema:
-            return f" Returns {_linked(schema['$ref'])}."
+            return f" Returns {_link_to_schema(schema['$ref'])}."
     return ""
 
 
-def _linked(reference: str) -> str:
+def _link_to_schema(reference: str) -> str:
     name = reference.rpartition("/")[2]
     return f"[{name}](#{name.lower()})"
 
 
-def _streams(streams: list[dict[str, Any]], common: list[str]) -> list[str]:
+def _render_streams(streams: list[dict[str, Any]], common: list[str]) -> list[str]:
     lines = [
         "\n## Streams\n",
         "Open a stream as a WebSocket with `GET`; errors are as for any call. Binary messages of up to 1 MiB",
@@ -168,41 +170,43 @@ def _streams(streams: list[dict[str, Any]], common: list[str]) -> list[str]:
     ]
     details = {}
     for stream in streams:
-        role, text = _role(RULES[stream["action"]]), " ".join(stream["description"].split())
+        role, text = _format_roles(RULES[stream["action"]]), " ".join(stream["description"].split())
         audit = f"`{stream['action']}`" if RULES[stream["action"]].changes else ""
         lines.append(f"| `{stream['path']}` | {role} | {audit} | {text} |")
         details[f"Stream {stream['path']}"] = _own_parameters(stream, common)
     return lines + _sections(details)
 
 
-def _text(kind: type) -> str:
+def _docstring_as_markdown(kind: type) -> str:
     return " ".join((kind.__doc__ or "").split()).replace("``", "`")
 
 
 def rendered() -> str:
     operations = Router(cast(Services, None)).operations
-    made = document(operations)
+    openapi = build_document(operations)
     lines, details, bodies = [], {}, set()
-    streams = made["x-novacron"]["streams"]
-    common = _common([one for path in made["paths"].values() for one in path.values()] + streams)
+    streams = openapi["x-novacron"]["streams"]
+    common = _common_parameters(
+        [one for path in openapi["paths"].values() for one in path.values()] + streams
+    )
     for row in operations:
         method, path, rule = row.method, PREFIX + row.path, RULES[row.action]
-        operation = made["paths"][path][method.lower()]
+        operation = openapi["paths"][path][method.lower()]
         text = " ".join(operation["description"].split())
-        audited = audited_as(row.action, dry_run=row.dry_run == "always")
+        audited = audit_action(row.action, dry_run=row.dry_run == "always")
         audit = f"`{audited}`" if rule.changes else ""
         lines.append(
-            f"| {_call(method, path)} | {_role(rule)} | {audit} | {text}{_answered(operation)} |"
+            f"| {_format_call(method, path)} | {_format_roles(rule)} | {audit} | {text}{_describe_response(operation)} |"
         )
         fields = details[f"{method} {path}"] = _own_parameters(operation, common)
         if "requestBody" in operation:
             content = operation["requestBody"]["content"]["application/json"]
             name = content["schema"]["$ref"].rpartition("/")[2]
             bodies.add(name)
-            fields += _body(made["components"]["schemas"][name])
-    answers = _answers(made["components"]["schemas"], bodies)
+            fields += _format_body_fields(openapi["components"]["schemas"][name])
+    answers = _render_schemas(openapi["components"]["schemas"], bodies)
     errors = [
-        f"| {status} | {_text(kind)} | `{kind.code}` |"
+        f"| {status} | {_docstring_as_markdown(kind)} | `{kind.code}` |"
         for kind, status in sorted(STATUS, key=lambda entry: entry[1])
     ]
     return "\n".join(
@@ -214,7 +218,7 @@ def rendered() -> str:
             "the same in every path that does not describe them itself:\n",
             *common,
             *_sections(details),
-            *_streams(streams, common),
+            *_render_streams(streams, common),
             "\n## Responses",
             *answers,
             "\n## Errors\n",

@@ -22,7 +22,7 @@ from novacron.record import Record
 if TYPE_CHECKING:
     from types import ModuleType
 
-ABI = 5
+ABI_VERSION = 5
 """What ``nc_abi()`` must return; see ``native/include/nc_err.h``."""
 
 MODULE = "novacron._native._nc"
@@ -103,7 +103,7 @@ class NativeTimeoutError(NativeError, TransientError):
     code = "native.timeout"
 
 
-CLASSES: dict[str, type[NativeError]] = {
+ERROR_CLASSES: dict[str, type[NativeError]] = {
     "MEMORY": NativeMemoryError,
     "UNAVAILABLE": NativeUnavailableError,
     "DENIED": NativeDeniedError,
@@ -138,7 +138,7 @@ class Native:
             if error.os_errno:
                 why += f" ({os.strerror(error.os_errno)}, errno {error.os_errno})"
             name = self.text(self.lib.nc_err_name(code))
-            raise CLASSES.get(name, NativeFailureError)(what, why=why)
+            raise ERROR_CLASSES.get(name, NativeFailureError)(what, why=why)
 
     def result(
         self, ctype: str, what: str, function: Callable[..., int], *arguments: Any
@@ -149,7 +149,7 @@ class Native:
         return place[0]
 
 
-def record_of(kind: type[R], struct: Pointer, **converted: Any) -> R:
+def struct_to_record(kind: type[R], struct: Pointer, **converted: Any) -> R:
     """Copy a C struct into a record, field by field; *converted* are the fields that differ."""
     return kind(
         *[converted[name] if name in converted else getattr(struct, name) for name in kind._fields]
@@ -169,22 +169,22 @@ def native() -> Native:
         try:
             module = importlib.import_module(MODULE)
         except ImportError as exc:
-            raise _unavailable(str(exc)) from exc
-        _native = _fitting(module)
+            raise _unavailable_error(str(exc)) from exc
+        _native = _check_abi(module)
     return _native
 
 
-def _fitting(module: ModuleType) -> Native:
+def _check_abi(module: ModuleType) -> Native:
     lib = module.lib
     found = lib.nc_abi() if hasattr(lib, "nc_abi") else None
-    if found != ABI:
-        raise _unavailable(
-            f"the extension was built from other sources (ABI {found}, expected {ABI})"
+    if found != ABI_VERSION:
+        raise _unavailable_error(
+            f"the extension was built from other sources (ABI {found}, expected {ABI_VERSION})"
         )
     return Native(module.ffi, lib)
 
 
-def _unavailable(why: str) -> NativeUnavailableError:
+def _unavailable_error(why: str) -> NativeUnavailableError:
     return NativeUnavailableError(
         "cannot load NovaCron's C extension (novacron._native._nc)",
         why=why,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from novacron._native.ffi import native, record_of
+from novacron._native.ffi import native, struct_to_record
 from novacron.record import Record
 
 
@@ -42,11 +42,11 @@ class PageCounts(Record):
     """Bytes on the wire for those pages."""
 
 
-MOST_IMAGES = 8
+MAX_IMAGES = 8
 """Disk images that are searched for one guest's pages."""
 
 
-class Pages:
+class PageStream:
     """One end of a migration's RAM stream. Its counters can be read while it runs.
 
     *images* are descriptors of the shared images, in the same order on both sides: page index files
@@ -65,12 +65,12 @@ class Pages:
         """The index of the image that caused an error, if any."""
         return int(self._images.damaged) - 1 if self._images.damaged else None
 
-    def read(self, pages: int) -> None:
+    def set_pages_read(self, pages: int) -> None:
         """Report how many pages the receiver has read from its images, for flow control."""
-        self._images.read_pages = pages
+        self._images.pages_from_images = pages
 
     def counts(self) -> PageCounts:
-        return record_of(PageCounts, self._counts)
+        return struct_to_record(PageCounts, self._counts)
 
     def send(self, source: int, wire: int, budget: int, limit: int) -> None:
         """Encode QEMU's migration stream from socket *source* and send it to socket *wire*.
@@ -109,7 +109,7 @@ class Pages:
             )
 
 
-def index(server: int, ranges: Sequence[tuple[int, int]], file: int) -> None:
+def build_index(server: int, ranges: Sequence[tuple[int, int]], file: int) -> None:
     """Write the page index of the image on NBD socket *server* to *file*. Raises NativeError.
 
     *ranges* are the offsets and sizes of its data. Blocks; shut the socket down to abort.

@@ -11,7 +11,7 @@ from novacron._native.ffi import (
     NativeInvalidError,
     Pointer,
     native,
-    record_of,
+    struct_to_record,
 )
 from novacron.record import Record
 
@@ -116,7 +116,7 @@ class Channel:
         """Return this end's connection parameters, to send to the peer."""
         peer = self._native.ffi.new("struct nc_rdma_peer *")
         self._native.lib.nc_rdma_channel_local(self._pointer, peer)
-        return record_of(Peer, peer, gid=bytes(peer.gid))
+        return struct_to_record(Peer, peer, gid=bytes(peer.gid))
 
     def connect(self, peer: Peer) -> None:
         """Connect the queue pair to *peer*, once. Blocks while the kernel resolves its address.

@@ -8,7 +8,7 @@ from novacron._native.ffi import (
     NativeInvalidError,
     NativeNotFoundError,
     native,
-    record_of,
+    struct_to_record,
 )
 from novacron.record import Record
 
@@ -42,34 +42,34 @@ class TcpInfo(Record):
 def available() -> tuple[str, ...]:
     """Return the congestion control algorithms that the kernel has loaded."""
     loaded = native()
-    return tuple(_list(loaded, loaded.lib.NC_TCP_AVAILABLE).split())
+    return tuple(_read_algorithms(loaded, loaded.lib.NC_TCP_AVAILABLE).split())
 
 
 def allowed() -> tuple[str, ...]:
     """Return the congestion control algorithms that may be used without CAP_NET_ADMIN."""
     loaded = native()
-    return tuple(_list(loaded, loaded.lib.NC_TCP_ALLOWED).split())
+    return tuple(_read_algorithms(loaded, loaded.lib.NC_TCP_ALLOWED).split())
 
 
 def default() -> str:
     """Return the default congestion control algorithm for new sockets."""
     loaded = native()
-    return _list(loaded, loaded.lib.NC_TCP_DEFAULT)
+    return _read_algorithms(loaded, loaded.lib.NC_TCP_DEFAULT)
 
 
-def permitted(name: str) -> bool:
+def is_permitted(name: str) -> bool:
     """Return whether this process may use algorithm *name*, by trying it on a spare socket."""
     loaded = native()
     try:
         loaded.call(
-            f"cannot try congestion control {name!r}", loaded.lib.nc_tcp_probe, _encoded(name)
+            f"cannot try congestion control {name!r}", loaded.lib.nc_tcp_probe, _encode_name(name)
         )
     except (NativeDeniedError, NativeNotFoundError):
         return False
     return True
 
 
-def choose(fd: int, name: str) -> None:
+def set_algorithm(fd: int, name: str) -> None:
     """Set the congestion control algorithm of socket *fd*, and verify it.
 
     Raises:
@@ -79,11 +79,11 @@ def choose(fd: int, name: str) -> None:
     """
     loaded = native()
     loaded.call(
-        f"cannot use congestion control {name!r}", loaded.lib.nc_tcp_set, fd, _encoded(name)
+        f"cannot use congestion control {name!r}", loaded.lib.nc_tcp_set, fd, _encode_name(name)
     )
 
 
-def chosen(fd: int) -> str:
+def get_algorithm(fd: int) -> str:
     """Return the congestion control algorithm of TCP socket *fd*. Raises NativeInvalidError."""
     loaded = native()
     size = loaded.lib.NC_TCP_NAME_BYTES
@@ -97,10 +97,12 @@ def info(fd: int) -> TcpInfo:
     loaded = native()
     found = loaded.ffi.new("struct nc_tcp_info *")
     loaded.call("cannot read TCP connection statistics", loaded.lib.nc_tcp_info, fd, found)
-    return record_of(TcpInfo, found, ecn=bool(found.ecn), app_limited=bool(found.app_limited))
+    return struct_to_record(
+        TcpInfo, found, ecn=bool(found.ecn), app_limited=bool(found.app_limited)
+    )
 
 
-def _list(loaded: Native, which: int) -> str:
+def _read_algorithms(loaded: Native, which: int) -> str:
     text = loaded.ffi.new("char[]", LIST_BYTES)
     loaded.call(
         "cannot list TCP congestion control algorithms",
@@ -112,7 +114,7 @@ def _list(loaded: Native, which: int) -> str:
     return loaded.text(text)
 
 
-def _encoded(name: str) -> bytes:
+def _encode_name(name: str) -> bytes:
     # A zero byte would silently cut the name on the C side, and choose another algorithm.
     if not name.isascii() or not name.isprintable():
         raise NativeInvalidError(f"{name!r} is not the name of a congestion control algorithm")

@@ -49,18 +49,20 @@ def devices(library: str | None = None) -> tuple[RdmaDevice, ...]:
     loaded.call("RDMA is unavailable on this host", loaded.lib.nc_verbs_open, soname, handle)
     verbs = handle[0]
     try:
-        return tuple(_device(loaded, verbs, i) for i in range(loaded.lib.nc_verbs_count(verbs)))
+        return tuple(
+            _query_device(loaded, verbs, i) for i in range(loaded.lib.nc_verbs_count(verbs))
+        )
     finally:
         loaded.lib.nc_verbs_close(verbs)
 
 
-def _device(loaded: Native, verbs: Pointer, index: int) -> RdmaDevice:
+def _query_device(loaded: Native, verbs: Pointer, index: int) -> RdmaDevice:
     device = loaded.ffi.new("struct nc_verbs_device *")
     loaded.call(
         f"cannot describe RDMA device {index}", loaded.lib.nc_verbs_device, verbs, index, device
     )
     try:
-        ports, reason = _ports(loaded, verbs, index), ""
+        ports, reason = _query_ports(loaded, verbs, index), ""
     except NativeError as exc:
         # Still list the device: /dev/infiniband may be inaccessible.
         ports, reason = (), str(exc)
@@ -75,7 +77,7 @@ def _device(loaded: Native, verbs: Pointer, index: int) -> RdmaDevice:
     )
 
 
-def _ports(loaded: Native, verbs: Pointer, index: int) -> tuple[RdmaPort, ...]:
+def _query_ports(loaded: Native, verbs: Pointer, index: int) -> tuple[RdmaPort, ...]:
     ports = loaded.ffi.new("struct nc_verbs_port[]", MAX_PORTS)
     count = loaded.ffi.new("size_t *")
     loaded.call(

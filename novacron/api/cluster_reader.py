@@ -13,7 +13,7 @@ from novacron.api.merging import Cursor, NodePage, Row, merge
 from novacron.api.operations.requests import Nothing, ReadAudit
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.orchestration.hosts.missing import MissingNode, missing_after, timed_out
+from novacron.orchestration.hosts.missing import MissingNode, missing_from_error, timed_out
 from novacron.orchestration.hosts.neighbours import find_node
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import ReadEvents
@@ -40,7 +40,7 @@ _SEVERITIES: Final = {"critical": 0, "warning": 1}
 _Part = TypeVar("_Part")
 
 
-class _Gathered(Generic[_Part]):
+class _NodeResults(Generic[_Part]):
     def __init__(self) -> None:
         self.parts: dict[Node, _Part] = {}
         self.missing: list[MissingNode] = []
@@ -74,13 +74,13 @@ class ClusterReader:
         if orchestration is not None and orchestration.available:
             # A node whose disk is full must still show its own alerts and audit log.
             with suppress(NovaCronError), trio.move_on_after(TIMEOUT_SECONDS):
-                await orchestration.opened()
+                await orchestration.wait_open()
                 own, others = orchestration.neighbours.own, orchestration.peers.all()
                 forwarder = orchestration.forwarder
         nodes = [own, *others]
         return cls(caller, own, [find_node(nodes, only)] if only else nodes, forwarder)
 
-    async def events(self, request: ReadClusterEvents, local: Handler) -> JsonObject:
+    async def read_events(self, request: ReadClusterEvents, local: Handler) -> JsonObject:
         cursor = Cursor("e", request.cursor)
         filters = request.model_dump(include={"kind", "name"}, exclude_none=True)
         deadline = trio.current_time() + request.wait
@@ -108,11 +108,13 @@ class ClusterReader:
                 }
             await trio.sleep_until(min(deadline, trio.current_time() + POLL_INTERVAL_SECONDS))
 
-    async def alerts(self, local: Handler) -> JsonObject:
+    async def read_alerts(self, local: Handler) -> JsonObject:
         requests = dict.fromkeys(self._nodes, Nothing())
-        found = await self._gather("alert.list", requests, local, _alerts_of, TIMEOUT_SECONDS)
+        found = await self._gather(
+            "alert.list", requests, local, _tag_alerts_with_node, TIMEOUT_SECONDS
+        )
         parts = [found.parts[node] for node in sorted(found.parts, key=lambda node: node.name)]
-        alerts = sorted((one for part in parts for one in part["alerts"]), key=_urgency)
+        alerts = sorted((one for part in parts for one in part["alerts"]), key=_alert_sort_key)
         return {
             "alerts": alerts,
             "receivers": [one for part in parts for one in part["receivers"]],
@@ -120,7 +122,7 @@ class ClusterReader:
             "missing_nodes": found.missing_view(),
         }
 
-    async def audit(self, request: ReadClusterAudit, local: Handler) -> JsonObject:
+    async def read_audit_log(self, request: ReadClusterAudit, local: Handler) -> JsonObject:
         cursor = Cursor("a", request.cursor)
         filters = request.model_dump(exclude={"cursor", "node"}, exclude_defaults=True)
         requests = {
@@ -149,12 +151,12 @@ class ClusterReader:
         local: Handler,
         read: Callable[[Node, JsonObject], _Part],
         timeout_seconds: float,
-    ) -> _Gathered[_Part]:
+    ) -> _NodeResults[_Part]:
         """Query all nodes concurrently: this node through *local*, peers through *operation*."""
-        found: _Gathered[_Part] = _Gathered()
+        found: _NodeResults[_Part] = _NodeResults()
 
         async def ask(node: Node) -> None:
-            answer = await self._ask(node, operation, requests[node], local, timeout_seconds)
+            answer = await self._query_node(node, operation, requests[node], local, timeout_seconds)
             if isinstance(answer, MissingNode):
                 found.missing.append(answer)
                 return
@@ -168,7 +170,7 @@ class ClusterReader:
                 nursery.start_soon(ask, node)
         return found
 
-    async def _ask(
+    async def _query_node(
         self, node: Node, operation: str, request: BaseModel, local: Handler, timeout_seconds: float
     ) -> JsonObject | MissingNode:
         if node == self._own:
@@ -176,24 +178,24 @@ class ClusterReader:
                 try:
                     return await local(self._caller, request)
                 except NovaCronError as exc:
-                    return missing_after(node, exc)
+                    return missing_from_error(node, exc)
             return timed_out(node, timeout_seconds)
         if self._forwarder is None:
             why = f"{self._own.name} cannot query other nodes while its orchestration component is unavailable"
             return MissingNode(node, "unreachable", why)
-        return await self._forwarder.try_ask(
+        return await self._forwarder.try_forward(
             node, operation, request, self._caller.principal, timeout_seconds
         )
 
 
-def _on(node: Node, row: JsonObject) -> JsonObject:
+def _tag_with_node(node: Node, row: JsonObject) -> JsonObject:
     return {**row, "node": node.name, "node_id": node.id}
 
 
 def _events_page(node: Node, answer: JsonObject) -> tuple[NodePage, bool]:
     """Return a node's page of events, and whether earlier events were lost."""
     rows = [
-        Row(float(event["time"]), int(event["number"]) - 1, _on(node, event))
+        Row(float(event["time"]), int(event["number"]) - 1, _tag_with_node(node, event))
         for event in answer["events"]
     ]
     return NodePage(rows, int(answer["next"])), bool(answer["lost"])
@@ -202,7 +204,11 @@ def _events_page(node: Node, answer: JsonObject) -> tuple[NodePage, bool]:
 def _audit_page(node: Node, answer: JsonObject) -> tuple[NodePage, bool]:
     """Return a node's page of audit records, and whether corrupt records were skipped."""
     rows = [
-        Row(documents.from_text(record["time"]), int(record["seq"]) + 1, _on(node, record))
+        Row(
+            documents.parse_time(record["time"]),
+            int(record["seq"]) + 1,
+            _tag_with_node(node, record),
+        )
         for record in answer["records"]
     ]
     if answer["next"] is None:
@@ -210,14 +216,16 @@ def _audit_page(node: Node, answer: JsonObject) -> tuple[NodePage, bool]:
     return NodePage(rows, int(answer["next"]), float(answer["next_time"])), bool(answer["damaged"])
 
 
-def _alerts_of(node: Node, answer: JsonObject) -> JsonObject:
+def _tag_alerts_with_node(node: Node, answer: JsonObject) -> JsonObject:
     return {
-        "alerts": sorted((_on(node, alert) for alert in answer["alerts"]), key=_urgency),
-        "receivers": [_on(node, receiver) for receiver in answer["receivers"]],
-        "problems": [_on(node, {"problem": problem}) for problem in answer["problems"]],
+        "alerts": sorted(
+            (_tag_with_node(node, alert) for alert in answer["alerts"]), key=_alert_sort_key
+        ),
+        "receivers": [_tag_with_node(node, receiver) for receiver in answer["receivers"]],
+        "problems": [_tag_with_node(node, {"problem": problem}) for problem in answer["problems"]],
     }
 
 
-def _urgency(alert: JsonObject) -> tuple[bool, int, float]:
+def _alert_sort_key(alert: JsonObject) -> tuple[bool, int, float]:
     severity = _SEVERITIES.get(alert["severity"], len(_SEVERITIES))
     return alert["state"] != "firing", severity, float(alert["since"])

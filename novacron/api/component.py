@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import trio
 
 from novacron.address import is_loopback, split_address
-from novacron.api.rest.gate import Gate
-from novacron.api.rest.probes import Front
+from novacron.api.gate import Gate
+from novacron.api.rest.probes import Frontend
 from novacron.api.rest.router import Router
 from novacron.cache import Cache
 from novacron.cluster.state.component import State
-from novacron.cluster.trust import Trust
+from novacron.cluster.trust.component import Trust
 from novacron.component import (
     Component,
     Criticality,
@@ -43,15 +43,15 @@ from novacron.record import Record
 from novacron.security import Security
 
 if TYPE_CHECKING:
-    from novacron.cluster.tokens import ClusterTokens
+    from novacron.cluster.tokens.component import ClusterTokens
     from novacron.http.reverse_proxy import ReverseProxy
 
-LOOK_AGAIN = 1.0
+ORCHESTRATION_RETRY_SECONDS = 1.0
 
-STREAMS = 100
+MAX_HTTP2_STREAMS = 100
 """Per connection."""
 
-PROBE_TIMEOUT = 0.5
+PROBE_TIMEOUT_SECONDS = 0.5
 """For the deep health check's connection to this node; half of the check's time limit."""
 
 
@@ -127,13 +127,13 @@ class Api(ReloadableComponent, ObservableComponent):
             configuration=configuration,
             directory=directory,
             api=self,
-            cluster_tokens=_cluster_tokens(database, cache, configuration),
+            cluster_tokens=_build_cluster_tokens(database, cache, configuration),
             orchestration=orchestration,
             state=state,
             monitoring=monitoring,
         )
         self._buckets = Buckets(settings.rate_limit, settings.rate_burst)
-        self._front: Front | None = None
+        self._front: Frontend | None = None
         self._server: HttpServer | None = None
         self._address = ""
         self._port = 0
@@ -147,9 +147,9 @@ class Api(ReloadableComponent, ObservableComponent):
           PolicyError: an operation declares no role; the release is broken.
         """
         settings = self._settings
-        tls = self._tls()
+        tls = self._tls_context()
         listener = await open_listening(
-            Listener("api", settings.listen_address, settings.port), again=self._port
+            Listener("api", settings.listen_address, settings.port), previous_port=self._port
         )
         self._port = listener.port
         self._address = listener.address
@@ -161,25 +161,25 @@ class Api(ReloadableComponent, ObservableComponent):
             request_timeout=settings.request_timeout,
         )
         if self._services.orchestration is not None:
-            nursery.start_soon(self._answer_others, gate)
-        front = self._front = Front(self._node, gate)
-        front.reverse_proxy = reverse_proxy_of(self._settings)
-        limits = Limits(max_connections=settings.max_connections, max_streams=STREAMS)
+            nursery.start_soon(self._serve_forwarded_calls, gate)
+        front = self._front = Frontend(self._node, gate)
+        front.reverse_proxy = build_reverse_proxy(self._settings)
+        limits = Limits(max_connections=settings.max_connections, max_streams=MAX_HTTP2_STREAMS)
         self._server = HttpServer("api", front, limits, tls)
         await nursery.start(self._server.serve, listener)
         self._node.publish_address("rest", self._address)
 
-    async def _answer_others(self, gate: Gate) -> None:
+    async def _serve_forwarded_calls(self, gate: Gate) -> None:
         """Accept calls forwarded by peers, once the orchestration database is open."""
         orchestration = self._services.orchestration
         assert orchestration is not None
         while True:
             try:
-                await orchestration.opened()
+                await orchestration.wait_open()
                 break
             except DatabaseError:
                 # Orchestration is waiting for disk space and reports that itself.
-                await trio.sleep(LOOK_AGAIN)
+                await trio.sleep(ORCHESTRATION_RETRY_SECONDS)
         from novacron.api.forwarded import ForwardedCalls
 
         ForwardedCalls(
@@ -188,14 +188,18 @@ class Api(ReloadableComponent, ObservableComponent):
 
     async def reload(self, settings: ApiSettings) -> None:
         self._settings = settings
-        self._buckets.adjust(settings.rate_limit, settings.rate_burst)
+        self._buckets.set_limits(settings.rate_limit, settings.rate_burst)
         if self._front is not None:
-            self._front.reverse_proxy = reverse_proxy_of(settings)
+            self._front.reverse_proxy = build_reverse_proxy(settings)
 
     async def health_check(self, depth: HealthDepth) -> Health:
         if self._front is None:
             return Health(HealthState.UNHEALTHY, "the API listener is not running")
-        return Health(HealthState.HEALTHY) if depth is HealthDepth.SHALLOW else await self._probe()
+        return (
+            Health(HealthState.HEALTHY)
+            if depth is HealthDepth.SHALLOW
+            else await self._probe_listener()
+        )
 
     def statistics(self) -> Mapping[str, Any]:
         return {
@@ -223,7 +227,7 @@ class Api(ReloadableComponent, ObservableComponent):
             return not is_loopback(self._settings.listen_address)
         return self._settings.tls == "on"
 
-    def _tls(self) -> ssl.SSLContext | None:
+    def _tls_context(self) -> ssl.SSLContext | None:
         if not self._encrypted:
             return None
         # Use the certificates' own context, so that a renewal takes effect without a restart.
@@ -231,8 +235,8 @@ class Api(ReloadableComponent, ObservableComponent):
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         return context
 
-    async def _probe(self) -> Health:
-        with trio.move_on_after(PROBE_TIMEOUT):
+    async def _probe_listener(self) -> Health:
+        with trio.move_on_after(PROBE_TIMEOUT_SECONDS):
             try:
                 stream = await trio.open_tcp_stream(*split_address(self._address))
             except OSError:
@@ -243,7 +247,7 @@ class Api(ReloadableComponent, ObservableComponent):
         return Health(HealthState.DEGRADED, f"connections to {self._address} are slow")
 
 
-def reverse_proxy_of(settings: ApiSettings) -> ReverseProxy | None:
+def build_reverse_proxy(settings: ApiSettings) -> ReverseProxy | None:
     if not (settings.trusted_proxies or settings.path_prefix):
         return None
     from novacron.http.reverse_proxy import ReverseProxy
@@ -251,13 +255,13 @@ def reverse_proxy_of(settings: ApiSettings) -> ReverseProxy | None:
     return ReverseProxy(settings.trusted_proxies, settings.path_prefix)
 
 
-def _cluster_tokens(
+def _build_cluster_tokens(
     database: Database, cache: Cache | None, configuration: Configuration
 ) -> ClusterTokens | None:
     settings = configuration.loaded.settings
     if settings.database.engine != "postgresql":
         return None
-    from novacron.cluster.tokens import ClusterTokens
+    from novacron.cluster.tokens.component import ClusterTokens
 
     return ClusterTokens(
         database, cache.store if cache else None, settings.security.cluster_token_seconds

@@ -73,13 +73,13 @@ class InvalidRequestError(ApiError, InvalidError):
         """Take (location, message) pairs. Never include the value, which may be a secret."""
         super().__init__(
             "invalid request",
-            why="; ".join(f"{where}: {message}" for where, message in errors[:LISTED]),
+            why="; ".join(f"{where}: {message}" for where, message in errors[:MAX_LISTED_ERRORS]),
             remedy="see /api/v1/openapi.json for the request schema",
         )
-        self.errors = errors[:LISTED]
+        self.errors = errors[:MAX_LISTED_ERRORS]
 
 
-LISTED = 20
+MAX_LISTED_ERRORS = 20
 """One body can contain thousands of validation errors."""
 
 
@@ -129,7 +129,7 @@ class FeedFullError(ApiError, TransientError):
     code = "api.feed_full"
 
 
-class GuestAwayError(ApiError, TransientError):
+class GuestUnreachableError(ApiError, TransientError):
     """A VM's serial console, display or port is unreachable."""
 
     code = "api.guest_away"

@@ -12,13 +12,13 @@ import trio
 
 from novacron.api.errors import ForbiddenError, StreamInvalidError
 from novacron.api.operations.caller import Caller
-from novacron.api.operations.operation import audited_as
+from novacron.api.operations.operation import audit_action
 from novacron.api.rest.problems import status_of
 from novacron.api.rest.router import PREFIX
-from novacron.api.websocket.remote import RemoteStream, told_of
+from novacron.api.websocket.remote import RemoteStream, error_to_json
 from novacron.component import JsonObject
 from novacron.errors import DeniedError, NovaCronError
-from novacron.http.websocket import cause_of
+from novacron.http.websocket import unwrap_group
 from novacron.orchestration.hosts.calls import CALL, STREAM, ForwardedRequest, ForwardedResponse
 from novacron.security import Principal, Role
 from novacron.security.access.policy import RULES, decide
@@ -27,22 +27,22 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
     from novacron.api.operations import Operation
-    from novacron.api.websocket.streams import StreamRow, Streams
+    from novacron.api.websocket.streams import StreamOperation, Streams
     from novacron.orchestration.peers import Peers
     from novacron.security import AuditLog
 
 log = logging.getLogger("novacron.api")
 
-HIGHEST: Final = Role.OPERATOR
+MAX_FORWARDED_ROLE: Final = Role.OPERATOR
 """No forwarded operation needs more, and a stolen node certificate must not grant admin rights.
 
 The one exception is ``gathered`` reads, such as the audit log.
 """
-OUTCOME_TIMEOUT: Final = 2.0
+AUDIT_TIMEOUT_SECONDS: Final = 2.0
 """For recording the outcome of a change."""
-UNOPENED: Final = 64
+MAX_PENDING_STREAMS: Final = 64
 """Streams requested but not yet opened; beyond this the oldest is dropped."""
-_LONGEST: Final = 200
+_MAX_CALLER_FIELD_CHARS: Final = 200
 
 
 class ForwardedCalls:
@@ -52,46 +52,48 @@ class ForwardedCalls:
         self, operations: Iterable[Operation], streams: Streams, audit: AuditLog, peers: Peers
     ) -> None:
         self._operations = {one.name: one for one in operations if one.forwardable}
-        self._stream_rows = {row.name: row for row in streams.rows()}
+        self._stream_rows = {row.name: row for row in streams.list_operations()}
         self._streams = streams
         self._audit = audit
         self._peers = peers
         self._unopened: list[str] = []
-        CALL.serve(peers, self._call)
-        STREAM.serve(peers, self._open)
+        CALL.serve(peers, self._handle_call)
+        STREAM.serve(peers, self._open_stream)
 
-    async def _call(self, node: str, body: ForwardedRequest) -> ForwardedResponse:
+    async def _handle_call(self, node: str, body: ForwardedRequest) -> ForwardedResponse:
         async def answer() -> JsonObject:
-            operation, caller, request = _read(self._operations, node, body)
+            operation, caller, request = _parse_request(self._operations, node, body)
             work = partial(operation.handler, caller, request)
-            target = _target(operation, request)
+            target = _audit_target(operation, request)
             dry_run = operation.is_dry_run(body.request)
-            result: JsonObject = await self._audited(
+            result: JsonObject = await self._run_audited(
                 operation.action, caller, target, work, dry_run=dry_run
             )
             return result
 
-        return await _or_problem(answer)
+        return await _respond(answer)
 
-    async def _open(self, node: str, body: ForwardedRequest) -> ForwardedResponse:
+    async def _open_stream(self, node: str, body: ForwardedRequest) -> ForwardedResponse:
         """Authorise a forwarded stream and return a single-use service name for opening it."""
 
         async def answer() -> JsonObject:
-            row, caller, request = _read(self._stream_rows, node, body)
-            await self._check(row.action, caller, _target(row, request))
+            row, caller, request = _parse_request(self._stream_rows, node, body)
+            await self._authorize(row.action, caller, _audit_target(row, request))
             service = f"operation.{secrets.token_hex(16)}"
-            self._peers.serve_streams(service, partial(self._serve, service, row, caller, request))
+            self._peers.serve_streams(
+                service, partial(self._serve_stream, service, row, caller, request)
+            )
             self._unopened.append(service)
-            while len(self._unopened) > UNOPENED:
+            while len(self._unopened) > MAX_PENDING_STREAMS:
                 self._peers.stop_streams(self._unopened.pop(0))
             return {"service": service}
 
-        return await _or_problem(answer)
+        return await _respond(answer)
 
-    async def _serve(
+    async def _serve_stream(
         self,
         service: str,
-        row: StreamRow,
+        row: StreamOperation,
         caller: Caller,
         request: BaseModel,
         stream: trio.abc.HalfCloseableStream,
@@ -103,14 +105,14 @@ class ForwardedCalls:
         work = partial(self._streams.run, row, caller, request, remote)
         problem: JsonObject | None = None
         try:
-            await self._audited(row.action, caller, _target(row, request), work)
+            await self._run_audited(row.action, caller, _audit_target(row, request), work)
         except Exception as exc:
-            problem = _problem(cause_of(exc))
+            problem = _encode_error(unwrap_group(exc))
         await remote.finish(problem)
 
     # --- Role check and audit log ---- -----------------------------------------------------------
 
-    async def _audited(
+    async def _run_audited(
         self,
         action: str,
         caller: Caller,
@@ -120,10 +122,10 @@ class ForwardedCalls:
         dry_run: bool = False,
     ) -> Any:
         """Run *work* if *caller* may perform *action*. A change is audited before it starts."""
-        await self._check(action, caller, target, dry_run=dry_run)
+        await self._authorize(action, caller, target, dry_run=dry_run)
         if not RULES[action].changes:
             return await work()
-        await self._record(action, caller, target, "started", dry_run=dry_run)
+        await self._write_audit_record(action, caller, target, "started", dry_run=dry_run)
         outcome = "failure"
         try:
             answer = await work()
@@ -132,14 +134,16 @@ class ForwardedCalls:
             outcome = "denied"
             raise
         finally:
-            with trio.CancelScope(shield=True, deadline=trio.current_time() + OUTCOME_TIMEOUT):
+            with trio.CancelScope(
+                shield=True, deadline=trio.current_time() + AUDIT_TIMEOUT_SECONDS
+            ):
                 try:
-                    await self._record(action, caller, target, outcome, dry_run=dry_run)
+                    await self._write_audit_record(action, caller, target, outcome, dry_run=dry_run)
                 except NovaCronError as exc:
                     log.error("cannot write the outcome of a call to the audit log: %s", exc)
         return answer
 
-    async def _check(
+    async def _authorize(
         self, action: str, caller: Caller, target: str, *, dry_run: bool = False
     ) -> None:
         decision = decide(caller.principal, action)
@@ -148,17 +152,17 @@ class ForwardedCalls:
         details = {"reason": ForbiddenError.code, "why": decision.why, **_origin(caller)}
         try:
             await self._audit.append_denied(
-                audited_as(action, dry_run=dry_run), str(caller), target, caller.via, details
+                audit_action(action, dry_run=dry_run), str(caller), target, caller.via, details
             )
         except NovaCronError as exc:
             log.error("cannot write a denied call to the audit log: %s", exc)
         raise ForbiddenError(f"{action} is not allowed", why=decision.why, remedy=decision.remedy)
 
-    async def _record(
+    async def _write_audit_record(
         self, action: str, caller: Caller, target: str, outcome: str, *, dry_run: bool
     ) -> None:
         await self._audit.append(
-            action=audited_as(action, dry_run=dry_run),
+            action=audit_action(action, dry_run=dry_run),
             actor=str(caller),
             target=caller.target or target,
             outcome=outcome,
@@ -173,12 +177,14 @@ def _origin(caller: Caller) -> dict[str, str]:
     return {"via": caller.via, "client": address} if address else {"via": caller.via}
 
 
-def _target(row: Operation | StreamRow, request: BaseModel) -> str:
+def _audit_target(row: Operation | StreamOperation, request: BaseModel) -> str:
     """Return the audit target: the path that a direct call would have had."""
     return PREFIX + row.path.format(**request.model_dump())
 
 
-def _read(rows: dict[str, Any], node: str, body: ForwardedRequest) -> tuple[Any, Caller, Any]:
+def _parse_request(
+    rows: dict[str, Any], node: str, body: ForwardedRequest
+) -> tuple[Any, Caller, Any]:
     """Parse a forwarded request into its operation, caller and request record.
 
     Raises StreamInvalidError if the request is unknown or invalid.
@@ -189,14 +195,14 @@ def _read(rows: dict[str, Any], node: str, body: ForwardedRequest) -> tuple[Any,
         row = rows[body.name]
         request = row.request_record().model_validate(body.request)
         role = body.caller.role
-        if role.allows(HIGHEST) and not getattr(row, "gathered", False):
-            role = HIGHEST
+        if role.allows(MAX_FORWARDED_ROLE) and not getattr(row, "gathered", False):
+            role = MAX_FORWARDED_ROLE
         principal = Principal(
-            body.caller.kind[:_LONGEST],
-            body.caller.name[:_LONGEST],
+            body.caller.kind[:_MAX_CALLER_FIELD_CHARS],
+            body.caller.name[:_MAX_CALLER_FIELD_CHARS],
             role,
             body.caller.resources,
-            body.caller.address[:_LONGEST],
+            body.caller.address[:_MAX_CALLER_FIELD_CHARS],
         )
     except (KeyError, TypeError, ValueError, ValidationError) as exc:
         # Omit the values: they may be secrets.
@@ -208,18 +214,18 @@ def _read(rows: dict[str, Any], node: str, body: ForwardedRequest) -> tuple[Any,
     return row, Caller(principal, via=node), request
 
 
-async def _or_problem(answer: Callable[[], Awaitable[JsonObject]]) -> ForwardedResponse:
+async def _respond(answer: Callable[[], Awaitable[JsonObject]]) -> ForwardedResponse:
     """Run *answer* and wrap its result or its error in a response."""
     try:
         return ForwardedResponse(answer=await answer())
     except Exception as exc:
-        return ForwardedResponse(problem=_problem(exc))
+        return ForwardedResponse(problem=_encode_error(exc))
 
 
-def _problem(error: Exception) -> JsonObject:
+def _encode_error(error: Exception) -> JsonObject:
     """Encode *error* so that the forwarding node can raise it as its own."""
     if isinstance(error, NovaCronError) and status_of(error) != 500:
-        return told_of(error, status_of(error))
+        return error_to_json(error, status_of(error))
     incident = secrets.token_hex(8)
     log.error("incident %s: a forwarded call failed unexpectedly", incident, exc_info=error)
     return {

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.component import JsonObject
-from novacron.orchestration.events import Event
 from novacron.orchestration.requests import FollowEvents, WatchTask
-from novacron.orchestration.tasks.queue import ENDED
+from novacron.tasks.events import Event
+from novacron.tasks.queue import ENDED
 
 if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
@@ -80,6 +80,6 @@ class TaskEvents:
         if self._owner is None:
             return await self._orchestration.tasks.watch(self._id, version, wait_seconds)
         request = WatchTask(task=self._id, version=version, wait=wait_seconds)
-        return await self._orchestration.forwarder.ask(
-            self._owner, "task.read", request, self._caller.principal, lasts=wait_seconds
+        return await self._orchestration.forwarder.forward(
+            self._owner, "task.read", request, self._caller.principal, extra_seconds=wait_seconds
         )

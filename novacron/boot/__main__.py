@@ -16,10 +16,10 @@ import signal  # noqa: E402
 import sys  # noqa: E402
 
 from novacron.standard_streams import (  # noqa: E402
-    give_up_output,
+    discard_stdout,
+    ignore_stderr_failures,
     open_missing,
-    printing,
-    tolerate_lost_errors,
+    run_with_output,
 )
 
 open_missing()
@@ -33,7 +33,7 @@ START = process_start()
 INTERPRETER_SECONDS = START.elapsed()
 
 
-def leave(number: int, frame: object) -> None:
+def exit_on_early_signal(number: int, frame: object) -> None:
     """Exit on a SIGTERM or SIGINT received before the node installs its signal handlers.
 
     Nothing needs rolling back yet. An exception could surface in the middle of any import.
@@ -54,21 +54,23 @@ def main(arguments: list[str] | None = None) -> int:
         try:
             sys.stdout.flush()
         except OSError:
-            give_up_output()  # Lost output does not affect the exit status.
+            discard_stdout()  # Lost output does not affect the exit status.
         return status
     from novacron.node.inspect import analyze, check, show_plan
 
-    return printing(lambda: (analyze if args.analyze else show_plan if args.plan else check)(args))
+    return run_with_output(
+        lambda: (analyze if args.analyze else show_plan if args.plan else check)(args)
+    )
 
 
 if __name__ == "__main__":
-    tolerate_lost_errors()
+    ignore_stderr_failures()
     if sys.getfilesystemencoding() != "utf-8" or "utf8" in sys._xoptions:
         from novacron import locales
 
-        locales.adapt()
-    signal.signal(signal.SIGTERM, leave)
-    signal.signal(signal.SIGINT, leave)
+        locales.ensure_utf8_mode()
+    signal.signal(signal.SIGTERM, exit_on_early_signal)
+    signal.signal(signal.SIGINT, exit_on_early_signal)
     # There is nothing to reload yet; the default would end the process.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     ended = main()

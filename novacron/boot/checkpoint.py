@@ -22,7 +22,7 @@ from novacron.component import JsonObject, Phase
 from novacron.data_directory import DataDirectory
 from novacron.durable import remove_leftovers
 from novacron.errors import BootError, TransientError
-from novacron.sealed import DamagedFileError, read_sealed, write_sealed
+from novacron.sealed import CorruptFileError, read_sealed, write_sealed
 
 INIT_START = "init_start"
 STOPPED = "stopped"
@@ -35,13 +35,13 @@ AFTER_PHASE = {
 }
 CHECKPOINTS = (INIT_START, *AFTER_PHASE.values())
 
-_MEANING = {
+_LOSS_CONSEQUENCES = {
     "checkpoint.json": "It is unknown whether the last run crashed; check for leftover resources",
     "undo.journal": "The readable steps are undone; check for resources left over from the last run",
     "last-known-good.json": "--last-known-good is unavailable until this boot is READY",
 }
-_MAKE_ROOM = "free some space in the data directory, or make it writable"
-ENDINGS = (STOPPED, ROLLED_BACK)
+_FREE_SPACE_REMEDY = "free some space in the data directory, or make it writable"
+FINAL_CHECKPOINTS = (STOPPED, ROLLED_BACK)
 
 
 class StateWriteError(BootError, TransientError):
@@ -51,7 +51,7 @@ class StateWriteError(BootError, TransientError):
 
 
 @contextmanager
-def writing(what: str, *, remedy: str) -> Iterator[None]:
+def state_write_errors(what: str, *, remedy: str) -> Iterator[None]:
     """Turn an OSError into a StateWriteError that says *what* failed."""
     try:
         yield
@@ -74,9 +74,9 @@ class BootState:
         self._checkpoint_path = data.boot / "checkpoint.json"
         self._journal_path = data.boot / "undo.journal"
         self._known_good_path = data.boot / "last-known-good.json"
-        self._described: tuple[str, JsonObject] = ("", {})
+        self._configuration: tuple[str, JsonObject] = ("", {})
         """The digest and values of the running configuration."""
-        self._remembering = threading.Lock()
+        self._known_good_lock = threading.Lock()
         self.lock = trio.Semaphore(1, max_value=1)
         """Serializes checkpoints and journal changes, so no step overlaps a checkpoint."""
         self.quarantined: list[str] = []
@@ -87,13 +87,13 @@ class BootState:
             remove_leftovers(directory)
 
     @property
-    def stopped_in_order(self) -> bool:
+    def stopped_cleanly(self) -> bool:
         """Whether the previous process ended with a clean stop or rollback."""
-        return self.previous is not None and self.previous["checkpoint"] in ENDINGS
+        return self.previous is not None and self.previous["checkpoint"] in FINAL_CHECKPOINTS
 
-    def describe_configuration(self, digest: str, configuration: JsonObject) -> None:
+    def set_configuration(self, digest: str, configuration: JsonObject) -> None:
         """Set the configuration to store in subsequent checkpoints."""
-        self._described = (digest, configuration)
+        self._configuration = (digest, configuration)
 
     def write_checkpoint(self, name: str, started: Sequence[str]) -> None:
         """Write the checkpoint *name*, committing all undo steps except the ``until_stop`` ones.
@@ -101,10 +101,12 @@ class BootState:
         At a final checkpoint, steps that could not be undone stay pending. On StateWriteError, the
         previous checkpoint stays valid.
         """
-        pending = [step for step in self.journal.pending if step.until_stop or name in ENDINGS]
-        digest, configuration = self._described
-        with writing(
-            f"cannot write checkpoint {name} to {self._checkpoint_path}", remedy=_MAKE_ROOM
+        pending = [
+            step for step in self.journal.pending if step.until_stop or name in FINAL_CHECKPOINTS
+        ]
+        digest, configuration = self._configuration
+        with state_write_errors(
+            f"cannot write checkpoint {name} to {self._checkpoint_path}", remedy=_FREE_SPACE_REMEDY
         ):
             write_sealed(
                 self._checkpoint_path,
@@ -118,21 +120,21 @@ class BootState:
                     "owed": [step._asdict() for step in pending],
                 },
             )
-            self.journal.commit(_mark(self._boot_id, name), pending)
-            if name == CHECKPOINTS[-1] or name in ENDINGS:
+            self.journal.commit(_checkpoint_mark(self._boot_id, name), pending)
+            if name == CHECKPOINTS[-1] or name in FINAL_CHECKPOINTS:
                 self.journal.compact()
 
-    def remember_known_good(self) -> None:
+    def save_known_good(self) -> None:
         """Save a changed configuration for ``--last-known-good``. Raises StateWriteError."""
         # A reload right after READY races with the boot; the newer configuration must win.
-        with self._remembering:
-            digest, configuration = self._described
+        with self._known_good_lock:
+            digest, configuration = self._configuration
             if self._known_good is not None and self._known_good["digest"] == digest:
                 return
             body = {"boot_id": self._boot_id, "digest": digest, "configuration": configuration}
-            with writing(
+            with state_write_errors(
                 f"cannot write the last known good configuration to {self._known_good_path}",
-                remedy=_MAKE_ROOM,
+                remedy=_FREE_SPACE_REMEDY,
             ):
                 write_sealed(self._known_good_path, body)
             self._known_good = body
@@ -143,7 +145,7 @@ class BootState:
 
     def differs_from_known_good(self) -> bool:
         """Return whether the configuration differs from the last known good one."""
-        return self._known_good is not None and self._known_good["digest"] != self._described[0]
+        return self._known_good is not None and self._known_good["digest"] != self._configuration[0]
 
     def close(self) -> None:
         self.journal.close()
@@ -155,15 +157,19 @@ class BootState:
                 if body is not None:
                     check(body)
                 return body
-            except DamagedFileError as exc:
-                self._note_damage(path, str(exc), self._data.quarantine(path))
+            except CorruptFileError as exc:
+                self._warn_corrupt(path, str(exc), self._data.quarantine(path))
                 return None
         except OSError as exc:
-            raise _unusable(path, exc) from exc
+            raise _state_error(path, exc) from exc
 
     def _open_journal(self) -> UndoJournal:
         previous = self.previous
-        mark = None if previous is None else _mark(previous["boot_id"], previous["checkpoint"])
+        mark = (
+            None
+            if previous is None
+            else _checkpoint_mark(previous["boot_id"], previous["checkpoint"])
+        )
         pending = (
             [] if previous is None else [UndoStep.from_json(step) for step in previous["owed"]]
         )
@@ -173,11 +179,11 @@ class BootState:
                 # Quarantine a copy: after a crash before the repair, the original must still be
                 # there.
                 copy = self._data.quarantine_copy(self._journal_path)
-                self._note_damage(self._journal_path, journal.damage, copy)
+                self._warn_corrupt(self._journal_path, journal.damage, copy)
                 journal.repair()
         except OSError as exc:
-            raise _unusable(self._journal_path, exc) from exc
-        before = _written_in(previous)
+            raise _state_error(self._journal_path, exc) from exc
+        before = _recorded_data_dir(previous)
         if before is not None and before != self._data.root:
             # The directory was moved, or copied from a node that may still be running.
             for step in journal.relocate(before, self._data.root):
@@ -186,17 +192,17 @@ class BootState:
                 )
         return journal
 
-    def _note_damage(self, path: Path, why: str, target: Path) -> None:
+    def _warn_corrupt(self, path: Path, why: str, target: Path) -> None:
         self.quarantined.append(
-            f"{path.name} was corrupt ({why}) and has been moved to {target}. {_MEANING[path.name]}"
+            f"{path.name} was corrupt ({why}) and has been moved to {target}. {_LOSS_CONSEQUENCES[path.name]}"
         )
 
 
-def _mark(boot_id: str, name: str) -> str:
+def _checkpoint_mark(boot_id: str, name: str) -> str:
     return f"{boot_id}/{name}"
 
 
-def _written_in(checkpoint: JsonObject | None) -> Path | None:
+def _recorded_data_dir(checkpoint: JsonObject | None) -> Path | None:
     """Return the data directory recorded in a checkpoint; older ones have it in their config."""
     if checkpoint is None:
         return None
@@ -209,20 +215,20 @@ def _written_in(checkpoint: JsonObject | None) -> Path | None:
 
 def _check_checkpoint(body: JsonObject) -> None:
     if not isinstance(body.get("boot_id"), str) or not isinstance(body.get("checkpoint"), str):
-        raise DamagedFileError("the boot id or checkpoint name is missing")
+        raise CorruptFileError("the boot id or checkpoint name is missing")
     pending = body.get("owed")
     if not isinstance(pending, list):
-        raise DamagedFileError("the list of undo steps is missing")
+        raise CorruptFileError("the list of undo steps is missing")
     for step in pending:
         UndoStep.from_json(step)
 
 
 def _check_known_good(body: JsonObject) -> None:
     if not isinstance(body.get("digest"), str) or not isinstance(body.get("configuration"), dict):
-        raise DamagedFileError("the configuration is missing")
+        raise CorruptFileError("the configuration is missing")
 
 
-def _unusable(path: Path, exc: OSError) -> StateWriteError:
+def _state_error(path: Path, exc: OSError) -> StateWriteError:
     # The failing path may be the quarantine directory rather than the file.
     place = os.fsdecode(exc.filename) if exc.filename else str(path)
     remedy = "make the file readable and writable by this user"

@@ -45,7 +45,7 @@ from novacron.component import (
 
 _log = logging.getLogger("novacron.boot")
 
-REMEMBER_DEADLINE = 5.0
+SAVE_TIMEOUT_SECONDS = 5.0
 """How long a stop waits for the boot report to be saved, in case the disk hangs."""
 
 SaveReport = Callable[[JsonObject], str | None]
@@ -89,16 +89,16 @@ class Engine:
         self._data_dir = data_dir
         self._log_file = log_file
         self._publish = publish
-        self.supervisor = Supervisor(self.runtime, self._stop_failed, self._after_restore)
+        self.supervisor = Supervisor(self.runtime, self._stop_with_failure, self._after_restore)
         self.monitor = HealthMonitor(self.runtime, options.health or HealthOptions())
-        self.runtime.on_lost = self._lost_in_boot
+        self.runtime.on_lost = self._on_lost_during_boot
         view.bind(self.runtime, self.monitor)
         self._boot_scope = trio.CancelScope()
         self._supervision_scope = trio.CancelScope()
         self._drain_scope = trio.CancelScope()
         self._cleanup_scope = trio.CancelScope()
-        self._stop_wanted = trio.Event()
-        self._remembered = trio.Event()
+        self._stop_requested = trio.Event()
+        self._boot_saved = trio.Event()
         self._stop_reason: str | None = None
         self._forced = False
         self._code = exits.OK
@@ -109,8 +109,8 @@ class Engine:
         """Request an orderly stop, or a rollback during the boot (idempotent)."""
         if self._stop_reason is None:
             self._stop_reason = reason
-            self._stop_wanted.set()
-            self._give_up_boot()
+            self._stop_requested.set()
+            self._abort_boot()
 
     def request_force(self) -> None:
         """Force the stop, skipping the rest of draining and cleanup."""
@@ -130,7 +130,7 @@ class Engine:
                     self._code = await self._run_node(root)
                     root.cancel_scope.cancel()
             outer.cancel_scope.cancel()
-        self._publish(events.NodeStopped(self.runtime.at(), self._code))
+        self._publish(events.NodeStopped(self.runtime.uptime(), self._code))
         return self._code
 
     async def _stop_when_cancelled(self) -> None:
@@ -145,12 +145,12 @@ class Engine:
             # From here on, the supervisor handles a failed component.
             await root.start(self._supervise)
             if self.view.failure is None:
-                await self._announce()
+                await self._announce_ready()
         if self.view.failure is not None or self.view.ready_seconds is None:
             self._supervision_scope.cancel()
             return await self._roll_back()
-        root.start_soon(self._remember_boot, self.view.report())
-        await self._stop_wanted.wait()
+        root.start_soon(self._save_boot, self.view.report())
+        await self._stop_requested.wait()
         return await self._stop()
 
     # --- boot ---------------------------------------------------------------------------------
@@ -159,7 +159,7 @@ class Engine:
         components: dict[str, list[str]] = {str(phase): [] for phase in PHASES}
         for unit in self.runtime.units.values():
             components[str(unit.phase)].append(unit.name)
-        self._publish(events.BootStarted(self.view.boot_id, self.runtime.at(), components))
+        self._publish(events.BootStarted(self.view.boot_id, self.runtime.uptime(), components))
         with self._boot_scope:
             total = trio.current_time() + self._options.total
             try:
@@ -185,7 +185,7 @@ class Engine:
             self.view.warn(text)
         previous = self._state.previous
         pending = self._state.journal.pending
-        crashed = previous is not None and not self._state.stopped_in_order
+        crashed = previous is not None and not self._state.stopped_cleanly
         if not crashed and not pending:
             return
         undone, failed = await undo(self._state, self.runtime)
@@ -235,9 +235,9 @@ class Engine:
         await trio.to_thread.run_sync(state.write_checkpoint, name, started)
         took = trio.current_time() - began
         self.view.checkpoints.append(
-            {"name": name, "at": round(self.runtime.at(), 6), "took": round(took, 6)}
+            {"name": name, "at": round(self.runtime.uptime(), 6), "took": round(took, 6)}
         )
-        self._publish(events.CheckpointWritten(name, self.runtime.at(), took))
+        self._publish(events.CheckpointWritten(name, self.runtime.uptime(), took))
 
     async def _run_phase(self, phase: Phase, total: float) -> None:
         units = [unit for unit in self.runtime.units.values() if unit.phase is phase]
@@ -245,13 +245,15 @@ class Engine:
         deadline = self.runtime.phase_deadline = min(now + self._options.deadlines[phase], total)
         entry: JsonObject = {
             "name": str(phase),
-            "start": round(self.runtime.at(), 6),
+            "start": round(self.runtime.uptime(), 6),
             "end": None,
             "deadline": round(deadline - self.runtime.origin, 6),
             "outcome": "cancelled",
         }
         self.view.phases.append(entry)
-        self._publish(events.PhaseStarted(phase, self.runtime.at(), deadline - self.runtime.origin))
+        self._publish(
+            events.PhaseStarted(phase, self.runtime.uptime(), deadline - self.runtime.origin)
+        )
         run = PhaseRun(self.runtime, phase, units, deadline, self._fail)
         try:
             run.begin()
@@ -259,42 +261,42 @@ class Engine:
                 await run.done.wait()
             if scope.cancelled_caught:
                 # Startups share this deadline; allow them time to shut down.
-                with trio.move_on_after(run.longest_stop + 0.5):
+                with trio.move_on_after(run.max_stop_seconds + 0.5):
                     await run.done.wait()
                 run.expire()
             entry["outcome"] = "timeout" if scope.cancelled_caught else "ready"
         finally:
-            entry["end"] = round(self.runtime.at(), 6)
+            entry["end"] = round(self.runtime.uptime(), 6)
             if self.view.failure is not None:
                 entry["outcome"] = "failed"
-            self._publish(events.PhaseFinished(phase, self.runtime.at(), entry["outcome"]))
+            self._publish(events.PhaseFinished(phase, self.runtime.uptime(), entry["outcome"]))
 
     def _fail(self, unit: Unit | None, error: BaseException) -> None:
         """Abort the boot because a critical unit or the engine itself failed."""
         if self.view.failure is None:
-            self.view.fail(unit, error, self.runtime.at())
-            self._give_up_boot()
+            self.view.fail(unit, error, self.runtime.uptime())
+            self._abort_boot()
 
-    def _give_up_boot(self) -> None:
+    def _abort_boot(self) -> None:
         self.runtime.closing = True
         self._boot_scope.cancel()
 
-    def _lost_in_boot(self, unit: Unit, error: BaseException) -> None:
+    def _on_lost_during_boot(self, unit: Unit, error: BaseException) -> None:
         if unit.criticality is Criticality.CRITICAL:
             self._fail(unit, error)
         elif self.runtime.has_fallback(unit) and unit.fallback is None:
             deadline = trio.current_time() + self.runtime.start_timeout(unit)
             self.runtime.launch_fallback(unit, deadline, lambda _: None)
 
-    async def _announce(self) -> None:
-        self.view.seconds = round(self.runtime.at(), 6)
+    async def _announce_ready(self) -> None:
+        self.view.seconds = round(self.runtime.uptime(), 6)
         self.view.stage = NodeState.READY
         for unit in self.runtime.units.values():
             if unit.serving and isinstance(unit.component, Announcer):
                 try:
                     await unit.component.announce()
                 except Exception as exc:
-                    unit.note_failure(exc, self.runtime.at())
+                    unit.record_failure(exc, self.runtime.uptime())
                     self._fail(unit, exc)
                     return
         self.view.ready_seconds = self.view.seconds
@@ -308,7 +310,7 @@ class Engine:
         self._publish(
             events.NodeReady(
                 str(state),
-                self.runtime.at(),
+                self.runtime.uptime(),
                 self.view.seconds,
                 self.view.degraded(),
                 self.view.addresses,
@@ -328,16 +330,16 @@ class Engine:
                 if self._options.health is not None:
                     nursery.start_soon(self.monitor.run)
 
-    async def _remember_boot(self, report: JsonObject) -> None:
+    async def _save_boot(self, report: JsonObject) -> None:
         """Save the boot report and known good configuration; only shutdown waits for this."""
         try:
-            await self._keep_report(report)
+            await self._try_save_report(report)
             if self._state is not None:
-                await trio.to_thread.run_sync(self._state.remember_known_good)
+                await trio.to_thread.run_sync(self._state.save_known_good)
         except StateWriteError as exc:
             self.view.warn(str(exc))
         finally:
-            self._remembered.set()
+            self._boot_saved.set()
 
     async def _after_restore(self, unit: Unit) -> None:
         """Check the health of a restored *unit*, then announce the node's addresses again."""
@@ -345,7 +347,7 @@ class Engine:
         for announcer in self.runtime.units.values():
             if announcer.serving and isinstance(announcer.component, Announcer):
                 try:
-                    with trio.fail_after(REMEMBER_DEADLINE):
+                    with trio.fail_after(SAVE_TIMEOUT_SECONDS):
                         await announcer.component.announce()
                 except Exception:
                     _log.exception(
@@ -353,7 +355,7 @@ class Engine:
                         extra={"component": announcer.name},
                     )
 
-    async def _keep_report(self, report: JsonObject) -> str | None:
+    async def _try_save_report(self, report: JsonObject) -> str | None:
         if self._save_report is None:
             return None
         try:
@@ -362,7 +364,7 @@ class Engine:
             self.view.warn(f"cannot save the boot report: {exc}")
             return None
 
-    def _stop_failed(self, reason: str) -> None:
+    def _stop_with_failure(self, reason: str) -> None:
         self._code = exits.FAILED
         self.request_stop(reason)
 
@@ -371,16 +373,16 @@ class Engine:
     async def _stop(self) -> int:
         assert self._stop_reason is not None
         self.view.stage = NodeState.STOPPING
-        self._publish(events.NodeStopping(self._stop_reason, self.runtime.at()))
+        self._publish(events.NodeStopping(self._stop_reason, self.runtime.uptime()))
         self._supervision_scope.cancel()
         self.runtime.on_lost = lambda unit, error: None
-        with trio.move_on_after(REMEMBER_DEADLINE):
-            await self._remembered.wait()
+        with trio.move_on_after(SAVE_TIMEOUT_SECONDS):
+            await self._boot_saved.wait()
         if not self._forced:
             self._drain_scope.deadline = trio.current_time() + self._options.stop.drain
             with self._drain_scope:
                 await drain(self.runtime)
-        await self._take_down(self._stop_reason)
+        await self._stop_components(self._stop_reason)
         await self._undo_pending(STOPPED)
         self.view.stage = NodeState.STOPPED
         return self._code
@@ -388,35 +390,35 @@ class Engine:
     async def _roll_back(self) -> int:
         failure = self.view.failure
         reason = f"{failure['component'] or 'boot'} failed" if failure else str(self._stop_reason)
-        began = self.runtime.at()
+        began = self.runtime.uptime()
         self.view.stage = NodeState.FAILED if failure else NodeState.STOPPING
         self._publish(events.RollbackStarted(reason, began))
         self.runtime.on_lost = lambda unit, error: None
         # A signal during the rollback must act on the scopes below, not on the boot's.
         self._stop_reason = self._stop_reason or reason
-        stopped, failures = await self._take_down(reason)
+        stopped, failures = await self._stop_components(reason)
         undone, undo_failures = await self._undo_pending(ROLLED_BACK)
         self.view.rollback = {
             "reason": reason,
             "stopped": stopped,
             "undone": undone,
             "failures": [*failures, *undo_failures],
-            "took": round(self.runtime.at() - began, 6),
+            "took": round(self.runtime.uptime() - began, 6),
         }
-        self.view.seconds = round(self.runtime.at(), 6)
+        self.view.seconds = round(self.runtime.uptime(), 6)
         if failure is None:
             self.view.stage = NodeState.STOPPED
-            await self._keep_report(self.view.report())
+            await self._try_save_report(self.view.report())
             return self._code
         if self._state is not None and self._state.differs_from_known_good():
             hint = "the configuration has changed since the last successful boot; if that is the cause, boot with --last-known-good"
             failure["remedy"] = f"{failure['remedy']}; {hint}" if failure["remedy"] else hint
-        path = await self._keep_report(self.view.report())
+        path = await self._try_save_report(self.view.report())
         _log.error("boot failed: %s", failure["what"], extra={"failure": failure, "shown": True})
-        self._publish(events.BootFailed(self.runtime.at(), failure, self.view.rollback, path))
+        self._publish(events.BootFailed(self.runtime.uptime(), failure, self.view.rollback, path))
         return exits.FAILED
 
-    async def _take_down(self, reason: str) -> tuple[list[str], list[JsonObject]]:
+    async def _stop_components(self, reason: str) -> tuple[list[str], list[JsonObject]]:
         """Stop all components in reverse order; return the stopped names and any failures."""
         stop = OrderedStop(self.runtime, reason)
         if not self._forced:
@@ -444,8 +446,8 @@ class Engine:
         """Exit the process, because tasks that ignore cancellation would block Trio forever."""
         _log.critical("components failed to stop: %s", ", ".join(unit.name for unit in left))
         await self._undo_pending(ROLLED_BACK if self.view.ready_seconds is None else STOPPED)
-        await self._keep_report(self.view.report())
-        self._publish(events.NodeStopped(self.runtime.at(), self._code))
+        await self._try_save_report(self.view.report())
+        self._publish(events.NodeStopped(self.runtime.uptime(), self._code))
         self._hard_exit(self._code)
 
     async def _undo_pending(self, checkpoint: str) -> tuple[list[JsonObject], list[JsonObject]]:

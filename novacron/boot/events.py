@@ -24,7 +24,7 @@ class Event(Record):
             """The event time, in seconds since process start."""
 
     def as_json(self) -> dict[str, Any]:
-        return {"event": self.kind, "at": self.at, **_plain(self._asdict())}
+        return {"event": self.kind, "at": self.at, **_to_json_value(self._asdict())}
 
 
 class BootStarted(Event):
@@ -222,19 +222,19 @@ class NodeStopped(Event):
     code: int
 
 
-def _plain(value: Any) -> Any:
+def _to_json_value(value: Any) -> Any:
     if isinstance(value, BaseException):
         return describe_error(value)
     if isinstance(value, float):
         return round(value, 6)
     if isinstance(value, Mapping):
-        return {str(key): _plain(item) for key, item in value.items()}
+        return {str(key): _to_json_value(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_plain(item) for item in value]
+        return [_to_json_value(item) for item in value]
     return value
 
 
-def as_ours(error: BaseException) -> NovaCronError:
+def as_novacron_error(error: BaseException) -> NovaCronError:
     """Return *error* as a NovaCronError, labelling any other exception as a bug."""
     if isinstance(error, NovaCronError):
         return error
@@ -247,6 +247,6 @@ def as_ours(error: BaseException) -> NovaCronError:
 
 def describe_error(error: BaseException) -> dict[str, str]:
     """Convert an exception into the error object of a boot report."""
-    ours = as_ours(error)
+    ours = as_novacron_error(error)
     fields = {name: str(getattr(ours, name)) for name in ("what", "why", "remedy", "key")}
     return {"error": type(error).__name__, **fields}

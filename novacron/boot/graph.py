@@ -42,7 +42,7 @@ class CycleError(GraphError):
         )
 
 
-def check_known(edges: Edges) -> None:
+def check_dependencies_exist(edges: Edges) -> None:
     """Raise UnknownDependencyError if a dependency is not in the graph."""
     for name, targets in edges.items():
         for target in targets:
@@ -61,7 +61,7 @@ def topological_order(edges: Edges) -> list[str]:
       UnknownDependencyError: A dependency is not in the graph.
       CycleError: The graph has a cycle.
     """
-    check_known(edges)
+    check_dependencies_exist(edges)
     flow = Dataflow(edges)
     order = flow.begin()
     for name in order:  # Kahn's algorithm: the list grows during iteration.
@@ -90,7 +90,7 @@ def _cycle_through(start: str, edges: Edges) -> list[str] | None:
     return None
 
 
-def within(edges: Edges) -> Edges:
+def internal_edges(edges: Edges) -> Edges:
     """Return *edges* without dependencies outside the graph, such as on an earlier phase."""
     return {name: [one for one in targets if one in edges] for name, targets in edges.items()}
 

@@ -10,7 +10,7 @@ from novacron.boot.unit import Unit
 from novacron.component import Health, HealthDepth, HealthState
 from novacron.errors import BootError, TransientError
 
-TICKS = 20
+TICKS_PER_DEADLINE = 20
 """Expected event loop wake-ups per check deadline; fewer indicates CPU starvation."""
 
 
@@ -61,11 +61,11 @@ class HealthMonitor:
             if trio.current_time() >= next_deep:
                 next_deep = trio.current_time() + self.options.deep_interval
                 health = await self.check(unit, HealthDepth.DEEP, fresh=True)
-                self._count(unit, health)
+                self._track_failures(unit, health)
             else:
                 await self.check(unit, HealthDepth.SHALLOW, fresh=True)
 
-    def _count(self, unit: Unit, health: Health) -> None:
+    def _track_failures(self, unit: Unit, health: Health) -> None:
         if health.state is HealthState.UNKNOWN and unit.serving:
             return
         if health.state is not HealthState.UNHEALTHY or not unit.serving:
@@ -99,18 +99,18 @@ class HealthMonitor:
             asked, health = self._cached[key]
             if now - asked <= self.options.cache:
                 return health
-        health = await self._ask(unit, depth)
+        health = await self._run_check(unit, depth)
         self._cached[key] = (trio.current_time(), health)
-        unit.note_health(depth, health)
+        unit.record_health(depth, health)
         return health
 
-    async def _ask(self, unit: Unit, depth: HealthDepth) -> Health:
+    async def _run_check(self, unit: Unit, depth: HealthDepth) -> Health:
         ticks = 0
 
         async def count_ticks() -> None:
             nonlocal ticks
             while True:
-                await trio.sleep(depth.deadline / TICKS)
+                await trio.sleep(depth.deadline / TICKS_PER_DEADLINE)
                 ticks += 1
 
         health: Health | None = None
@@ -128,7 +128,7 @@ class HealthMonitor:
         if depth is HealthDepth.SHALLOW:
             # Only a deep check timeout counts as a failure.
             return Health(HealthState.UNKNOWN, message)
-        if ticks < TICKS * 3 // 4:
+        if ticks < TICKS_PER_DEADLINE * 3 // 4:
             # The whole node is starved of CPU; restarting a component would only add load.
             return Health(HealthState.UNKNOWN, f"{message}: the node is overloaded")
         return Health(HealthState.UNHEALTHY, message)
@@ -137,10 +137,10 @@ class HealthMonitor:
         """Check all units concurrently, and return their health by name."""
         answers: dict[str, Health] = {}
 
-        async def one(unit: Unit) -> None:
+        async def check_one(unit: Unit) -> None:
             answers[unit.name] = await self.check(unit, depth)
 
         async with trio.open_nursery() as nursery:
             for unit in self._runtime.units.values():
-                nursery.start_soon(one, unit)
+                nursery.start_soon(check_one, unit)
         return {name: answers[name] for name in self._runtime.units}

@@ -27,7 +27,7 @@ from typing import Any
 
 from novacron.durable import write_durably
 from novacron.record import Record
-from novacron.sealed import DamagedFileError
+from novacron.sealed import CorruptFileError
 
 
 class UndoStep(Record):
@@ -37,7 +37,7 @@ class UndoStep(Record):
     arguments: Mapping[str, Any]
     until_stop: bool
 
-    def relocated(self, before: Path, now: Path) -> UndoStep | None:
+    def relocated(self, old_dir: Path, new_dir: Path) -> UndoStep | None:
         """Return this step with its paths moved from *old_dir* to *new_dir*.
 
         Returns None if it acts outside the data directory, where another node may be running.
@@ -47,21 +47,21 @@ class UndoStep(Record):
             if not isinstance(value, str) or not os.path.isabs(value):
                 continue
             path = Path(value)
-            if not path.is_relative_to(before):
+            if not path.is_relative_to(old_dir):
                 return None
-            arguments[name] = str(now / path.relative_to(before))
+            arguments[name] = str(new_dir / path.relative_to(old_dir))
         return self._replace(arguments=arguments)
 
     @classmethod
     def from_json(cls, data: Any) -> UndoStep:
-        """Build an undo step from JSON. Raises DamagedFileError if it is malformed."""
+        """Build an undo step from JSON. Raises CorruptFileError if it is malformed."""
         try:
             step = cls._read(data)
         except TypeError as exc:
-            raise DamagedFileError("an undo step is missing a field") from exc
+            raise CorruptFileError("an undo step is missing a field") from exc
         texts = (step.id, step.component, step.kind)
         if not all(isinstance(text, str) for text in texts) or not isinstance(step.arguments, dict):
-            raise DamagedFileError("an undo step has a field of the wrong type")
+            raise CorruptFileError("an undo step has a field of the wrong type")
         return step
 
 
@@ -101,7 +101,7 @@ class UndoJournal:
             self._read(line, checkpoint)
         self._checksum = zlib.crc32(data[: len(data) - len(end)])
         self._size = len(data) - len(end)
-        if end != _end(self._checksum):
+        if end != _trailer(self._checksum):
             self.damage = self.damage or "the file is truncated"
             if lines or end:
                 self._read(end, checkpoint, last=True)
@@ -141,12 +141,12 @@ class UndoJournal:
             self._mark = checkpoint
             self._steps = {step.id: step for step in pending}
 
-    def relocate(self, before: Path, now: Path) -> list[UndoStep]:
+    def relocate(self, old_dir: Path, new_dir: Path) -> list[UndoStep]:
         """Move all steps to *new_dir*; drop and return those outside the data directory."""
         left: list[UndoStep] = []
         with self._lock:
             for step in list(self._steps.values()):
-                relocated = step.relocated(before, now)
+                relocated = step.relocated(old_dir, new_dir)
                 if relocated is None:
                     left.append(self._steps.pop(step.id))
                 else:
@@ -173,7 +173,7 @@ class UndoJournal:
     def _read(self, line: bytes, checkpoint: str | None, *, last: bool = False) -> None:
         try:
             self._apply(_decode(line), checkpoint)
-        except DamagedFileError as exc:
+        except CorruptFileError as exc:
             # A corrupt last line is usually a torn append, already reported as truncation.
             if not last:
                 self.damage = self.damage or str(exc)
@@ -189,21 +189,21 @@ class UndoJournal:
                 case "clear" if isinstance(entry["id"], str):
                     self._steps.pop(entry["id"], None)
                 case _:
-                    raise DamagedFileError("unknown journal entry type")
+                    raise CorruptFileError("unknown journal entry type")
         except (KeyError, TypeError) as exc:
-            raise DamagedFileError("a journal entry is missing a field") from exc
+            raise CorruptFileError("a journal entry is missing a field") from exc
 
     def _append(self, entry: Mapping[str, Any]) -> None:
         line = _encode(entry)
         checksum = zlib.crc32(line, self._checksum)
         if not self._exists:
             # Create the file atomically: an empty one would look truncated.
-            write_durably(self._path, line + _end(checksum))
+            write_durably(self._path, line + _trailer(checksum))
             self._exists = True
         else:
             if self._descriptor is None:
                 self._descriptor = os.open(self._path, os.O_WRONLY | os.O_CLOEXEC)
-            data = line + _end(checksum)
+            data = line + _trailer(checksum)
             try:
                 if os.pwrite(self._descriptor, data, self._size) != len(data):
                     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self._path))
@@ -211,7 +211,7 @@ class UndoJournal:
             except OSError:
                 # Restore the trailer, so that no partial entry remains.
                 with contextlib.suppress(OSError):
-                    end = _end(self._checksum)
+                    end = _trailer(self._checksum)
                     os.pwrite(self._descriptor, end, self._size)
                     os.ftruncate(self._descriptor, self._size + len(end))
                 raise
@@ -227,7 +227,7 @@ class UndoJournal:
         ]
         data = b"".join(lines)
         checksum = zlib.crc32(data)
-        write_durably(self._path, data + _end(checksum))
+        write_durably(self._path, data + _trailer(checksum))
         self._exists = True
         self._lines, self._checksum, self._size = len(lines), checksum, len(data)
 
@@ -237,15 +237,15 @@ def _encode(entry: Mapping[str, Any]) -> bytes:
     return b"%08x %s\n" % (zlib.crc32(text), text)
 
 
-def _end(checksum: int) -> bytes:
+def _trailer(checksum: int) -> bytes:
     return b"end %08x\n" % checksum
 
 
 def _decode(line: bytes) -> Any:
     text = line[9:-1]
     if line[-1:] != b"\n" or line[:9] != b"%08x " % zlib.crc32(text):
-        raise DamagedFileError("checksum mismatch")
+        raise CorruptFileError("checksum mismatch")
     try:
         return json.loads(text)
     except (ValueError, RecursionError) as exc:
-        raise DamagedFileError("a journal line is not valid JSON") from exc
+        raise CorruptFileError("a journal line is not valid JSON") from exc

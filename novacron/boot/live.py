@@ -11,16 +11,16 @@ import time
 from typing import TYPE_CHECKING, Final, TextIO
 
 from novacron.boot import events
-from novacron.boot.summary import Style, clean, counted
+from novacron.boot.summary import Style, pluralize, sanitize
 
 if TYPE_CHECKING:
     from rich.text import Text
 
 _FRAME_SECONDS: Final = 0.1
-_END_SECONDS: Final = 1.0
+_STOP_TIMEOUT_SECONDS: Final = 1.0
 """Time for the drawing thread to clear the view: one frame, or the import of rich."""
 
-_LOOKS: Final = {
+_STATE_STYLES: Final = {
     "failed": ("red", "✗", "x"),
     "retrying": ("yellow", "↻", "~"),
     "starting": ("cyan", "●", "*"),
@@ -45,7 +45,7 @@ class Row:
         self.seconds: float | None = None
 
 
-class Picture:
+class BootProgress:
     """The boot's progress, built from its events. Uses no clock or I/O."""
 
     def __init__(self) -> None:
@@ -68,32 +68,32 @@ class Picture:
                 took = event.at - self.started.get(str(event.phase), event.at)
                 self.outcomes[str(event.phase)] = (event.outcome, took)
             case events.ComponentEntered():
-                self._change(event.name, "starting", event.at)
+                self._update_row(event.name, "starting", event.at)
                 if event.attempt > 1:
                     self.rows[event.name].note = f"attempt {event.attempt}"
             case events.ComponentProgress():
                 if event.name in self.rows:
-                    self.rows[event.name].note = clean(event.message)
+                    self.rows[event.name].note = sanitize(event.message)
             case events.ComponentRetry():
-                what = clean(events.as_ours(event.error).what)
+                what = sanitize(events.as_novacron_error(event.error).what)
                 note = f"attempt {event.attempt} failed: {what}"
-                self._change(event.name, "retrying", event.at, note, event.delay)
+                self._update_row(event.name, "retrying", event.at, note, event.delay)
             case events.ComponentReady():
                 state, note = (
                     ("degraded", "using its fallback") if event.fallback else ("ready", "")
                 )
-                self._change(event.name, state, event.at, note, event.seconds)
+                self._update_row(event.name, state, event.at, note, event.seconds)
             case events.ComponentFailed():
-                what = clean(events.as_ours(event.error).what)
-                self._change(event.name, "failed", event.at, what)
+                what = sanitize(events.as_novacron_error(event.error).what)
+                self._update_row(event.name, "failed", event.at, what)
             case events.ComponentSkipped():
-                self._change(event.name, "skipped", event.at, clean(event.because))
+                self._update_row(event.name, "skipped", event.at, sanitize(event.because))
             case events.ComponentStopped():
-                self._change(event.name, "stopped", event.at)
+                self._update_row(event.name, "stopped", event.at)
             case events.RollbackStarted():
-                self.headline = f"Rolling back: {clean(event.reason)}"
+                self.headline = f"Rolling back: {sanitize(event.reason)}"
 
-    def _change(
+    def _update_row(
         self, name: str, state: str, at: float, note: str = "", seconds: float | None = None
     ) -> None:
         row = self.rows.get(name)
@@ -113,26 +113,28 @@ class Picture:
                 outcome, took = self.outcomes[phase]
                 state = "ready" if outcome == "ready" else "failed"
                 words = f"{phase}: {done} of {len(rows)} ready, {took:.1f} s"
-                lines.append((_LOOKS[state][0], state, words))
+                lines.append((_STATE_STYLES[state][0], state, words))
             elif phase not in self.started:
-                lines.append(("dim", "pending", f"{phase}: {counted(len(rows), 'component')}"))
+                lines.append(("dim", "pending", f"{phase}: {pluralize(len(rows), 'component')}"))
             else:
                 took = now - self.started[phase]
                 words = f"{phase}: {done} of {len(rows)} ready, {took:.1f} s"
                 lines.append(("bold", "starting", words))
-                lines += self._components(rows, now, room)
+                lines += self._component_lines(rows, now, room)
         return lines
 
-    def _components(self, rows: list[Row], now: float, room: int) -> list[tuple[str, str, str]]:
+    def _component_lines(
+        self, rows: list[Row], now: float, room: int
+    ) -> list[tuple[str, str, str]]:
         shown = rows
         if len(rows) > room:
-            shown = sorted(rows, key=lambda row: list(_LOOKS).index(row.state))[: room - 1]
-        lines = [self._component(row, now) for row in shown]
+            shown = sorted(rows, key=lambda row: list(_STATE_STYLES).index(row.state))[: room - 1]
+        lines = [self._component_line(row, now) for row in shown]
         if len(shown) < len(rows):
             lines.append(("dim", "", f"    and {len(rows) - len(shown)} more"))
         return lines
 
-    def _component(self, row: Row, now: float) -> tuple[str, str, str]:
+    def _component_line(self, row: Row, now: float) -> tuple[str, str, str]:
         words = f"  {row.name}"
         if row.state == "starting":
             words += f"  {max(0.0, now - row.since):.1f} s"
@@ -142,18 +144,18 @@ class Picture:
             words += f"  {row.seconds:.3f} s"
         if row.note:
             words += f"  {row.note}"
-        return _LOOKS[row.state][0], row.state, words
+        return _STATE_STYLES[row.state][0], row.state, words
 
 
 class LiveView:
     """Draws the :class:`BootProgress` on a terminal until :meth:`stop`."""
 
-    def __init__(self, stream: TextIO, style: Style, delay: float) -> None:
+    def __init__(self, stream: TextIO, style: Style, delay_seconds: float) -> None:
         self._stream: Final = stream
         self._style: Final = style
-        self._delay: Final = delay
+        self._delay: Final = delay_seconds
         self._events: list[events.Event] = []
-        self._over: Final = threading.Event()
+        self._stopped: Final = threading.Event()
         self._thread: Final = threading.Thread(target=self._run, name="boot view", daemon=True)
         self._offset = 0.0
 
@@ -167,11 +169,11 @@ class LiveView:
 
     def stop(self) -> None:
         """Stop drawing and clear the view, releasing the terminal."""
-        self._over.set()
-        self._thread.join(_END_SECONDS)
+        self._stopped.set()
+        self._thread.join(_STOP_TIMEOUT_SECONDS)
 
     def _run(self) -> None:
-        if self._over.wait(self._delay):
+        if self._stopped.wait(self._delay):
             return
         try:
             self._draw()
@@ -186,9 +188,9 @@ class LiveView:
         console = Console(
             file=self._stream, no_color=not self._style.colour, highlight=False, emoji=False
         )
-        if self._over.is_set():
+        if self._stopped.is_set():
             return
-        picture = Picture()
+        picture = BootProgress()
         seen = 0
         with Live(
             console=console, auto_refresh=False, transient=True, vertical_overflow="crop"
@@ -198,16 +200,16 @@ class LiveView:
                     picture.apply(event)
                     seen += 1
                 live.update(self._frame(picture, console.height), refresh=True)
-                if self._over.wait(_FRAME_SECONDS):
+                if self._stopped.wait(_FRAME_SECONDS):
                     return
 
-    def _frame(self, picture: Picture, height: int) -> Text:
+    def _frame(self, picture: BootProgress, height: int) -> Text:
         from rich.text import Text
 
         text = Text(no_wrap=True, overflow="ellipsis" if self._style.unicode else "crop")
         lines = picture.lines(time.monotonic() - self._offset, max(6, height - 1))
         for index, (style, state, words) in enumerate(lines):
-            glyph = _LOOKS[state][1 if self._style.unicode else 2] + " " if state else ""
+            glyph = _STATE_STYLES[state][1 if self._style.unicode else 2] + " " if state else ""
             indent = "  " if words.startswith("  ") else ""
             end = "" if index == len(lines) - 1 else "\n"
             text.append(f"{indent}{glyph}{words.strip()}{end}", style=style)

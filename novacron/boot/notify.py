@@ -19,10 +19,10 @@ from novacron.boot import events
 
 _log = logging.getLogger("novacron.boot.notify")
 
-_PENDING_LIMIT: Final = 8
+_MAX_PENDING: Final = 8
 """Messages queued while the socket is full; the oldest is dropped first."""
 _RESEND_SECONDS: Final = 0.1
-_MARGIN: Final = 2
+_EXTEND_FACTOR: Final = 2
 """Safety factor on timeout extensions: a late datagram would get the whole node killed."""
 _FULL: Final = (BlockingIOError, InterruptedError)
 
@@ -50,7 +50,7 @@ class Notifier:
         self._socket: socket.socket | None = None
         self._pending: list[bytes] = []
         self._ready_status = ""
-        self._complained = False
+        self._error_logged = False
 
     @classmethod
     def from_environment(cls, environment: MutableMapping[str, str] | None = None) -> Notifier:
@@ -128,7 +128,7 @@ class Notifier:
                 )
             case events.ComponentProgress():
                 self._send(
-                    f"EXTEND_TIMEOUT_USEC={math.ceil(_MARGIN * event.extend * 1e6)}",
+                    f"EXTEND_TIMEOUT_USEC={math.ceil(_EXTEND_FACTOR * event.extend * 1e6)}",
                     status=f"{self._activity}: {event.name}: {event.message}",
                 )
             case events.ComponentRetry():
@@ -167,14 +167,14 @@ class Notifier:
         self._flush()
         datagram = "\n".join(lines).encode(errors="replace")
         # Preserve order: STOPPING must not overtake a queued READY.
-        if (self._pending or not self._try(datagram)) and keep:
-            self._pending = [*self._pending, datagram][-_PENDING_LIMIT:]
+        if (self._pending or not self._try_send(datagram)) and keep:
+            self._pending = [*self._pending, datagram][-_MAX_PENDING:]
 
     def _flush(self) -> None:
-        while self._pending and self._try(self._pending[0]):
+        while self._pending and self._try_send(self._pending[0]):
             del self._pending[0]
 
-    def _try(self, datagram: bytes) -> bool:
+    def _try_send(self, datagram: bytes) -> bool:
         """Send a datagram; return False if the socket is full. Other errors count as sent."""
         assert self._address is not None
         try:
@@ -185,8 +185,8 @@ class Notifier:
         except _FULL:
             return False
         except OSError as exc:
-            if not self._complained:
-                self._complained = True
+            if not self._error_logged:
+                self._error_logged = True
                 _log.warning("cannot notify systemd", extra={"why": str(exc)})
         return True
 

@@ -9,7 +9,7 @@ from novacron.component import Phase
 from novacron.record import Record
 from novacron.retry import RetryPolicy
 
-DEFAULT_DEADLINES: Mapping[Phase, float] = MappingProxyType(
+DEFAULT_DEADLINES_SECONDS: Mapping[Phase, float] = MappingProxyType(
     {
         Phase.PRE_INIT: 10.0,
         Phase.CORE: 20.0,
@@ -41,7 +41,7 @@ class EngineOptions(Record):
     schedule: str = "dataflow"
     max_concurrency: int = 64
     retry: RetryPolicy = RetryPolicy()
-    deadlines: Mapping[Phase, float] = DEFAULT_DEADLINES
+    deadlines: Mapping[Phase, float] = DEFAULT_DEADLINES_SECONDS
     total: float = 30.0
     stop: StopBudget = StopBudget()
     health: HealthOptions | None = HealthOptions()

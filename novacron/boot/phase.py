@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 import trio
 
 from novacron.boot import events
-from novacron.boot.graph import SCHEDULES, within
+from novacron.boot.graph import SCHEDULES, internal_edges
 from novacron.boot.runtime import Runtime
 from novacron.boot.unit import Unit
 from novacron.component import ComponentState, Criticality, Phase
@@ -49,7 +49,7 @@ class PhaseRun:
         self._abort = abort
         self._aborted = False
         self._schedule = SCHEDULES[runtime.options.schedule](
-            within({u.name: [d.name for d in (*u.requires, *u.wants)] for u in units})
+            internal_edges({u.name: [d.name for d in (*u.requires, *u.wants)] for u in units})
         )
         self._queue: deque[Unit] = deque()
         self._starting: set[Unit] = set()
@@ -59,11 +59,11 @@ class PhaseRun:
 
     def begin(self) -> None:
         self._queue.extend(self._units[name] for name in self._schedule.begin())
-        self._pump()
+        self._launch_queued()
         if self._unsettled == 0:
             self.done.set()
 
-    def _pump(self) -> None:
+    def _launch_queued(self) -> None:
         """Launch the queued units; the flag stops units that settle at once from re-entering."""
         if self._pumping:
             return
@@ -73,12 +73,12 @@ class PhaseRun:
             if self._aborted or self._runtime.closing:
                 break
             unit = self._queue.popleft()
-            unit.eligible = self._runtime.at()
+            unit.eligible = self._runtime.uptime()
             missing = next((d for d in unit.requires if not d.serving), None)
             self._starting.add(unit)
             if missing is None:
                 self._runtime.launch(
-                    unit, self._deadline, self._runtime.options.retry.attempts, self.settled
+                    unit, self._deadline, self._runtime.options.retry.attempts, self.on_settled
                 )
             else:
                 self._skip(unit, missing)
@@ -90,17 +90,17 @@ class PhaseRun:
             why=f"its dependency {missing.name} is unavailable",
             remedy=f"check why {missing.name} failed",
         )
-        unit.note_failure(error, self._runtime.at())
+        unit.record_failure(error, self._runtime.uptime())
         if self._runtime.has_fallback(unit):
-            self._runtime.launch_fallback(unit, self._deadline, self.settled)
+            self._runtime.launch_fallback(unit, self._deadline, self.on_settled)
             return
-        unit.move(ComponentState.SKIPPED)
+        unit.set_state(ComponentState.SKIPPED)
         self._runtime.publish(
-            events.ComponentSkipped(unit.name, f"{missing.name} failed", self._runtime.at())
+            events.ComponentSkipped(unit.name, f"{missing.name} failed", self._runtime.uptime())
         )
-        self.settled(unit)
+        self.on_settled(unit)
 
-    def settled(self, unit: Unit) -> None:
+    def on_settled(self, unit: Unit) -> None:
         """Handle the end of a unit's startup, and launch the units that it unblocks."""
         self._starting.discard(unit)
         self._unsettled -= 1
@@ -109,7 +109,7 @@ class PhaseRun:
             assert unit.failure_error is not None
             self._abort(unit, unit.failure_error)
         self._queue.extend(self._units[name] for name in self._schedule.settle(unit.name))
-        self._pump()
+        self._launch_queued()
         if self._unsettled == 0:
             self.done.set()
 
@@ -122,20 +122,20 @@ class PhaseRun:
         self._aborted = True
         for unit in self._units.values():
             if unit in self._starting or unit.state is ComponentState.PENDING:
-                error = self._timeout_of(unit)
+                error = self._timeout_error(unit)
                 if unit.failure_error is None:
-                    unit.note_failure(error, self._runtime.at())
+                    unit.record_failure(error, self._runtime.uptime())
                 if unit.state is ComponentState.PENDING:
-                    unit.move(ComponentState.SKIPPED)
+                    unit.set_state(ComponentState.SKIPPED)
                     self._runtime.publish(
                         events.ComponentSkipped(
-                            unit.name, f"phase {self._phase} timed out", self._runtime.at()
+                            unit.name, f"phase {self._phase} timed out", self._runtime.uptime()
                         )
                     )
                 if unit.criticality is Criticality.CRITICAL:
                     self._abort(unit, unit.failure_error or error)
 
-    def _timeout_of(self, unit: Unit) -> PhaseTimeoutError:
+    def _timeout_error(self, unit: Unit) -> PhaseTimeoutError:
         entered = unit in self._starting
         why = (
             "the component was still starting and ignored cancellation"
@@ -150,6 +150,6 @@ class PhaseRun:
         )
 
     @property
-    def longest_stop(self) -> float:
+    def max_stop_seconds(self) -> float:
         """The longest stop timeout among the units that are still starting."""
         return max((u.component.stop_timeout for u in self._starting), default=0.0)

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from novacron.record import Record
 
-_NANOSECONDS: Final = 1_000_000_000
+_NS_PER_SECOND: Final = 1_000_000_000
 
 
 class ProcessStart(Record):
@@ -39,7 +39,7 @@ def process_start() -> ProcessStart:
             stat = file.read()
     except OSError:
         return ProcessStart(time.time(), time.monotonic(), 0.0)
-    tick = _NANOSECONDS // os.sysconf("SC_CLK_TCK")
+    tick = _NS_PER_SECOND // os.sysconf("SC_CLK_TCK")
     earliest = int(stat[stat.rindex(b")") + 2 :].split()[19]) * tick
     # Read the clocks before the CPU accounting, so a delay in between can only overstate the age.
     monotonic, wall = time.monotonic(), time.time()
@@ -50,12 +50,12 @@ def process_start() -> ProcessStart:
     except (OSError, IndexError, ValueError):
         delay = 0
     busy = time.thread_time_ns() + delay
-    started, uncertainty = narrow(earliest, tick, now, busy)
-    elapsed = (now - started) / _NANOSECONDS
-    return ProcessStart(wall - elapsed, monotonic - elapsed, uncertainty / _NANOSECONDS)
+    started, uncertainty = refine_start(earliest, tick, now, busy)
+    elapsed = (now - started) / _NS_PER_SECOND
+    return ProcessStart(wall - elapsed, monotonic - elapsed, uncertainty / _NS_PER_SECOND)
 
 
-def narrow(earliest: int, tick: int, now: int, busy: int) -> tuple[int, int]:
+def refine_start(earliest: int, tick: int, now: int, busy: int) -> tuple[int, int]:
     """Return the process start and its uncertainty from its clock tick and *busy* time, in ns.
 
     If the thread slept for more than a tick, the start of the tick is used, so a boot is never

@@ -13,8 +13,8 @@ from novacron.boot.graph import (
     Edges,
     GraphError,
     UnknownDependencyError,
+    internal_edges,
     topological_order,
-    within,
 )
 from novacron.component import Component, Criticality, Phase
 from novacron.record import Record
@@ -45,7 +45,7 @@ class Definition(Record):
 
 def phase_edges(definitions: Iterable[Definition], phase: Phase) -> Edges:
     """Return the dependencies among the components of one phase."""
-    return within({one.name: one.dependencies for one in definitions if one.phase is phase})
+    return internal_edges({one.name: one.dependencies for one in definitions if one.phase is phase})
 
 
 def construct(
@@ -63,7 +63,7 @@ def construct(
         if cls.name in classes:
             raise DuplicateComponentError(
                 f"component {cls.name} is registered twice",
-                why=f"by {_where(classes[cls.name])} and by {_where(cls)}",
+                why=f"by {_qualified_name(classes[cls.name])} and by {_qualified_name(cls)}",
                 remedy="rename one of the components",
             )
         classes[cls.name] = cls
@@ -77,7 +77,7 @@ def construct(
         )
     registered = set(classes.values())
     known = {*registered, *values}
-    parameters = {name: _parameters(cls, known) for name, cls in classes.items()}
+    parameters = {name: _injected_parameters(cls, known) for name, cls in classes.items()}
     requires, wants = {}, {}
     for name, hints in parameters.items():
         needed = [(kind, optional) for kind, optional in hints.values() if kind in registered]
@@ -97,7 +97,7 @@ def construct(
     return [found[name] for name in classes]
 
 
-def _parameters(cls: type[Component], known: set[Any]) -> dict[str, tuple[Any, bool]]:
+def _injected_parameters(cls: type[Component], known: set[Any]) -> dict[str, tuple[Any, bool]]:
     """Return the constructor's injected parameters as name -> (type, is optional)."""
     try:
         hints = typing.get_type_hints(cls.__init__)
@@ -117,7 +117,7 @@ def _parameters(cls: type[Component], known: set[Any]) -> dict[str, tuple[Any, b
         if kind not in known and not optional:
             raise InjectionError(
                 f"cannot construct component {cls.name}",
-                why=f"no provider of {_name_of(kind)} for parameter {name}",
+                why=f"no provider of {_type_name(kind)} for parameter {name}",
                 remedy="register that component, provide that value, or make it `| None`",
             )
         found[name] = kind, optional
@@ -142,9 +142,9 @@ def _strip_none(hint: Any) -> tuple[Any, bool]:
     return hint, False
 
 
-def _where(component_class: type) -> str:
+def _qualified_name(component_class: type) -> str:
     return f"{component_class.__module__}.{component_class.__qualname__}"
 
 
-def _name_of(hint: Any) -> str:
+def _type_name(hint: Any) -> str:
     return getattr(hint, "__qualname__", None) or str(hint)

@@ -141,7 +141,7 @@ class Report:
                 why=f"unsupported report version {version}, expected {VERSION}",
                 remedy="analyze the report with the release that wrote it",
             )
-        for why in _mismatches(value, ReportFields, "report"):
+        for why in _type_errors(value, ReportFields, "report"):
             raise ReportError("cannot read the boot report", why=why)
         return cls(value)
 
@@ -159,17 +159,17 @@ class Report:
         return json.dumps(self.data, indent=indent, ensure_ascii=False, allow_nan=False)
 
     @property
-    def last_moment(self) -> float:
+    def end_time(self) -> float:
         """The latest time in the report, where its time axis ends."""
         moments = [0.0, self.seconds or 0.0]
         moments += [record["end"] for record in self.prelude]
         moments += [phase["end"] or phase["start"] for phase in self.phases]
-        moments += [end for component in self.components if (end := finished(component))]
+        moments += [end for component in self.components if (end := finish_time(component))]
         moments += [checkpoint["at"] for checkpoint in self.checkpoints]
         return float(max(moments))
 
 
-def finished(component: ComponentRecord) -> float | None:
+def finish_time(component: ComponentRecord) -> float | None:
     """Return when a component's startup succeeded or failed; None if unfinished or not begun."""
     if component["ready"] is not None:
         return component["ready"]
@@ -178,7 +178,7 @@ def finished(component: ComponentRecord) -> float | None:
     return None
 
 
-def _mismatches(value: Any, kind: Any, where: str) -> Iterator[str]:
+def _type_errors(value: Any, kind: Any, where: str) -> Iterator[str]:
     """Yield a message for each part of *value* that does not match the type *kind*."""
     if isinstance(kind, UnionType):  # Always `X | None`.
         if value is None:
@@ -192,10 +192,10 @@ def _mismatches(value: Any, kind: Any, where: str) -> Iterator[str]:
         yield f"{where} is not a finite number"
     elif expected is list:
         for index, item in enumerate(value):
-            yield from _mismatches(item, get_args(kind)[0], f"{where}[{index}]")
+            yield from _type_errors(item, get_args(kind)[0], f"{where}[{index}]")
     elif is_typeddict(kind):
         for field, inner in kind.__annotations__.items():
             if field in value:
-                yield from _mismatches(value[field], inner, f"{where}.{field}")
+                yield from _type_errors(value[field], inner, f"{where}.{field}")
             else:
                 yield f"{where} has no {field}"

@@ -105,7 +105,7 @@ class ReportStore:
             if position > len(paths):
                 raise ReportNotFoundError(
                     f"no boot report {selector}",
-                    why=f"{_count(len(paths))} stored in {self.directory}",
+                    why=f"{_describe_count(len(paths))} stored in {self.directory}",
                     remedy="boot once, or choose another data directory with --data-dir"
                     if not paths
                     else f"choose one of -1 to -{len(paths)}",
@@ -113,7 +113,7 @@ class ReportStore:
                 )
             return self.read(paths[position - 1])
         if "/" in selector or selector.endswith(".json"):
-            with rights.reading(selector):
+            with rights.as_reader(selector):
                 return read_report(Path(selector))
         matches = [path for path in paths if selector and _boot_id(path).startswith(selector)]
         if len(matches) != 1:
@@ -197,5 +197,5 @@ def _boot_id(path: Path) -> str:
     return path.name.partition("Z-")[2].removesuffix(".json")
 
 
-def _count(number: int) -> str:
+def _describe_count(number: int) -> str:
     return "one report is" if number == 1 else f"{number} reports are"

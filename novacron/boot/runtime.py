@@ -17,12 +17,12 @@ from novacron.boot import events
 from novacron.boot.events import Event, describe_error
 from novacron.boot.options import EngineOptions
 from novacron.boot.registry import Definition
-from novacron.boot.unit import Invocation, StartTimeoutError, Unit, link
+from novacron.boot.unit import Invocation, StartTimeoutError, Unit, build_units
 from novacron.component import ComponentState, Criticality, DegradableComponent
 from novacron.errors import BootError, UnavailableError
 from novacron.retry import Backoff
 
-NONCRITICAL_SHARE = 2 / 3
+NONCRITICAL_TIME_FRACTION = 2 / 3
 """The fraction of a phase's remaining time that a non-critical component may use.
 
 The rest is reserved for its fallback and dependents, so that its hang cannot fail critical ones.
@@ -52,7 +52,7 @@ class Runtime:
     ) -> None:
         self.options = options
         self.publish = publish
-        self.units = link(list(definitions), lambda: Backoff(options.retry, random))
+        self.units = build_units(list(definitions), lambda: Backoff(options.retry, random))
         self.root: trio.Nursery | None = None
         self.origin = 0.0
         self.booting = True
@@ -62,7 +62,7 @@ class Runtime:
         self.on_lost: Callable[[Unit, BaseException], None] = lambda unit, error: None
         self.on_ended: Callable[[Unit], None] | None = None
 
-    def at(self) -> float:
+    def uptime(self) -> float:
         """Return the seconds since process start."""
         return trio.current_time() - self.origin
 
@@ -74,7 +74,7 @@ class Runtime:
         if invocation := unit.invocation or unit.fallback:
             limit = self.phase_deadline if self.booting else math.inf
             invocation.extend(min(trio.current_time() + extend, limit))
-        self.publish(events.ComponentProgress(unit.name, message, self.at(), extend))
+        self.publish(events.ComponentProgress(unit.name, message, self.uptime(), extend))
 
     def spawn(self, task: Callable[..., Awaitable[object]], *arguments: object) -> None:
         assert self.root is not None
@@ -94,12 +94,14 @@ class Runtime:
 
     async def _run(self, unit: Unit, deadline: float, attempts: int, settled: Settled) -> None:
         try:
-            await self._attempt(unit, deadline, attempts, settled)
+            await self._start_with_retries(unit, deadline, attempts, settled)
         finally:
             invocation, unit.invocation = unit.invocation, None
             self._end_task(unit, invocation)
 
-    async def _attempt(self, unit: Unit, deadline: float, attempts: int, settled: Settled) -> None:
+    async def _start_with_retries(
+        self, unit: Unit, deadline: float, attempts: int, settled: Settled
+    ) -> None:
         if unit.stop_asked:
             settled(unit)
             return
@@ -107,40 +109,40 @@ class Runtime:
         latest = deadline
         if unit.criticality is not Criticality.CRITICAL and self.booting:
             now = trio.current_time()
-            latest = now + NONCRITICAL_SHARE * (deadline - now)
+            latest = now + NONCRITICAL_TIME_FRACTION * (deadline - now)
         for number in range(1, attempts + 1):
             unit.tries = number
-            began = self.at()
+            began = self.uptime()
             if number == 1:
                 unit.entered = began
                 if self.booting:
                     unit.started = began
             if unit.fallback is None:
-                unit.move(ComponentState.STARTING)
+                unit.set_state(ComponentState.STARTING)
             self.publish(events.ComponentEntered(unit.name, unit.phase, number, began))
             invocation = unit.invocation = Invocation(
                 unit.name, component.initialize, component.shutdown, component.stop_timeout
             )
 
             def ready(number: int = number, began: float = began) -> None:
-                self._note_attempt(unit, number, began, "ready", None)
+                self._record_attempt(unit, number, began, "ready", None)
                 self._become_ready(unit)
                 settled(unit)
 
             await invocation.run(min(trio.current_time() + self.start_timeout(unit), latest), ready)
             if invocation.was_ready:
                 if invocation.error is not None:
-                    self._lose(unit, invocation)
+                    self._handle_runtime_failure(unit, invocation)
                 return
             error = invocation.error or StoppedError(f"{unit.name} was stopped during startup")
-            unit.note_failure(error, self.at())
-            self._note_attempt(unit, number, began, _outcome(invocation), error)
+            unit.record_failure(error, self.uptime())
+            self._record_attempt(unit, number, began, _attempt_outcome(invocation), error)
             if invocation.cancel_reason is not None:
                 break
             if number < attempts and await self._sleep_before_retry(unit, error, latest):
                 continue
             break
-        self._give_up(unit, deadline, settled)
+        self._handle_start_failure(unit, deadline, settled)
 
     async def _sleep_before_retry(self, unit: Unit, error: BaseException, latest: float) -> bool:
         """Sleep for the back-off and return True if the start should be retried before *latest*."""
@@ -150,54 +152,54 @@ class Runtime:
         if trio.current_time() + delay >= latest:
             return False
         if unit.fallback is None:
-            unit.move(ComponentState.RETRYING)
-        self.publish(events.ComponentRetry(unit.name, unit.tries, delay, error, self.at()))
-        began = self.at()
+            unit.set_state(ComponentState.RETRYING)
+        self.publish(events.ComponentRetry(unit.name, unit.tries, delay, error, self.uptime()))
+        began = self.uptime()
         with trio.CancelScope() as unit.sleep_scope:
             await trio.sleep(delay)
         cancelled = unit.sleep_scope.cancelled_caught
         unit.sleep_scope = None
-        unit.retry_sleep += self.at() - began
+        unit.retry_sleep += self.uptime() - began
         return not cancelled
 
     def _become_ready(self, unit: Unit) -> None:
         unit.backoff.note_ready(trio.current_time())
-        now = self.at()
+        now = self.uptime()
         unit.start_seconds = now - unit.entered
         if self.booting:
             unit.ready = now
-        unit.note_ready()
+        unit.mark_ready()
         self.publish(events.ComponentReady(unit.name, now, unit.start_seconds, False))
 
-    def _give_up(self, unit: Unit, deadline: float, settled: Settled) -> None:
+    def _handle_start_failure(self, unit: Unit, deadline: float, settled: Settled) -> None:
         assert unit.failure_error is not None
         if unit.fallback is not None:
             # A restart attempt failed; the fallback keeps running.
             settled(unit)
             return
-        unit.move(ComponentState.FAILED)
+        unit.set_state(ComponentState.FAILED)
         if unit.stop_asked:
             settled(unit)
             return
-        self.publish(events.ComponentFailed(unit.name, self.at(), unit.failure_error))
+        self.publish(events.ComponentFailed(unit.name, self.uptime(), unit.failure_error))
         if self.has_fallback(unit):
             self.launch_fallback(unit, deadline, settled)
         else:
             if unit.lost_at is None:
-                unit.lost_at = self.at()
+                unit.lost_at = self.uptime()
             settled(unit)
 
-    def _lose(self, unit: Unit, invocation: Invocation) -> None:
+    def _handle_runtime_failure(self, unit: Unit, invocation: Invocation) -> None:
         assert invocation.error is not None
         if unit.stop_asked:
             # A failure during shutdown is a stop error, not a run-time failure.
             invocation.stop_error = invocation.stop_error or invocation.error
             return
-        unit.note_failure(invocation.error, self.at())
+        unit.record_failure(invocation.error, self.uptime())
         unit.start_seconds = None
-        unit.lost_at = self.at()
-        unit.move(ComponentState.FAILED)
-        self.publish(events.ComponentLost(unit.name, self.at(), invocation.error))
+        unit.lost_at = self.uptime()
+        unit.set_state(ComponentState.FAILED)
+        self.publish(events.ComponentLost(unit.name, self.uptime(), invocation.error))
         self.on_lost(unit, invocation.error)
 
     async def _run_fallback(self, unit: Unit, deadline: float, settled: Settled) -> None:
@@ -209,15 +211,17 @@ class Runtime:
             component.shutdown_fallback,
             component.stop_timeout,
         )
-        began = self.at()
+        began = self.uptime()
 
         def ready() -> None:
             if unit.lost_at is None:
                 unit.lost_at = began
             unit.start_seconds = None
             unit.fell_back = unit.fell_back or self.booting
-            unit.move(ComponentState.DEGRADED)
-            self.publish(events.ComponentReady(unit.name, self.at(), self.at() - began, True))
+            unit.set_state(ComponentState.DEGRADED)
+            self.publish(
+                events.ComponentReady(unit.name, self.uptime(), self.uptime() - began, True)
+            )
             settled(unit)
 
         try:
@@ -226,17 +230,17 @@ class Runtime:
             unit.fallback = None
             if invocation.was_ready:
                 if invocation.error is not None and not unit.stop_asked:
-                    unit.note_failure(invocation.error, self.at())
-                    unit.move(ComponentState.FAILED)
-                    self.publish(events.ComponentLost(unit.name, self.at(), invocation.error))
+                    unit.record_failure(invocation.error, self.uptime())
+                    unit.set_state(ComponentState.FAILED)
+                    self.publish(events.ComponentLost(unit.name, self.uptime(), invocation.error))
                     self.on_lost(unit, invocation.error)
             else:
                 if invocation.error is not None:
-                    unit.note_failure(invocation.error, self.at())
-                    self.publish(events.ComponentFailed(unit.name, self.at(), invocation.error))
+                    unit.record_failure(invocation.error, self.uptime())
+                    self.publish(events.ComponentFailed(unit.name, self.uptime(), invocation.error))
                 if unit.lost_at is None:
                     unit.lost_at = began
-                unit.move(ComponentState.FAILED)
+                unit.set_state(ComponentState.FAILED)
                 settled(unit)
         finally:
             unit.fallback = None
@@ -247,7 +251,7 @@ class Runtime:
             unit.component, DegradableComponent
         )
 
-    def _note_attempt(
+    def _record_attempt(
         self, unit: Unit, number: int, began: float, outcome: str, error: BaseException | None
     ) -> None:
         if self.booting:
@@ -255,7 +259,7 @@ class Runtime:
                 {
                     "number": number,
                     "start": round(began, 6),
-                    "end": round(self.at(), 6),
+                    "end": round(self.uptime(), 6),
                     "outcome": outcome,
                     "error": None if error is None else describe_error(error),
                 }
@@ -267,15 +271,15 @@ class Runtime:
             unit.stop_error = invocation.stop_error
         if unit.tasks == 0:
             if unit.stop_asked:
-                unit.stopped = self.at()
+                unit.stopped = self.uptime()
                 if unit.state is not ComponentState.FAILED:
-                    unit.move(ComponentState.STOPPED)
+                    unit.set_state(ComponentState.STOPPED)
                 self.publish(events.ComponentStopped(unit.name, unit.stopped, unit.stop_error))
             if self.on_ended is not None:
                 self.on_ended(unit)
 
 
-def _outcome(invocation: Invocation) -> str:
+def _attempt_outcome(invocation: Invocation) -> str:
     if invocation.cancel_reason is not None:
         return "cancelled"
     return "timeout" if isinstance(invocation.error, StartTimeoutError) else "failed"

@@ -17,12 +17,12 @@ import trio
 from novacron.boot import events
 from novacron.boot.registry import PHASES
 from novacron.boot.runtime import Runtime, StoppedError
-from novacron.boot.unit import FORCED_STOP, StopTimeoutError, Unit
+from novacron.boot.unit import FORCED_STOP_SECONDS, StopTimeoutError, Unit
 from novacron.component import Component, ComponentState, Phase
 
 _log = logging.getLogger("novacron.boot")
 
-GRACE = 0.25
+GRACE_SECONDS = 0.25
 """Time past the stop deadline before a component that ignores cancellation is abandoned."""
 
 
@@ -40,7 +40,7 @@ class OrderedStop:
         self._live = {unit for unit in members if unit.tasks}
         self._sequential = runtime.options.schedule == "sequential"
         self._waiting: dict[Unit, int] = {}
-        self._asked: set[Unit] = set()
+        self._requested: set[Unit] = set()
         self._deadlines: list[tuple[float, int, Unit]] = []
         self._tie = itertools.count()
         self._progress = trio.Event()
@@ -50,7 +50,7 @@ class OrderedStop:
         self.abandoned: list[Unit] = []
 
     async def run(self) -> None:
-        previous, self._runtime.on_ended = self._runtime.on_ended, self._ended
+        previous, self._runtime.on_ended = self._runtime.on_ended, self._on_ended
         try:
             for phase in reversed(PHASES):
                 await self._stop_phase(phase)
@@ -62,7 +62,7 @@ class OrderedStop:
         self._forced = True
         for unit in self._live:
             unit.force_stop()
-        cut = trio.current_time() + FORCED_STOP + GRACE
+        cut = trio.current_time() + FORCED_STOP_SECONDS + GRACE_SECONDS
         self._deadlines = [(min(at, cut), n, unit) for at, n, unit in self._deadlines]
         heapq.heapify(self._deadlines)
 
@@ -78,9 +78,9 @@ class OrderedStop:
                     1 for d in {*unit.required_by, *unit.wanted_by} if d in members
                 )
         for unit in group:
-            if self._waiting[unit] == 0 and unit not in self._asked:
-                self._ask(unit)
-        await self._wait_gone(members)
+            if self._waiting[unit] == 0 and unit not in self._requested:
+                self._request_stop(unit)
+        await self._wait_stopped(members)
 
     async def _stop_one_by_one(self, group: list[Unit]) -> None:
         group.sort(key=lambda unit: unit.started or 0.0)
@@ -88,26 +88,26 @@ class OrderedStop:
             unit = group.pop()
             if unit in self._live:
                 self._waiting[unit] = 0
-                self._ask(unit)
-                await self._wait_gone({unit})
+                self._request_stop(unit)
+                await self._wait_stopped({unit})
 
-    def _ask(self, unit: Unit) -> None:
-        self._asked.add(unit)
+    def _request_stop(self, unit: Unit) -> None:
+        self._requested.add(unit)
         if not unit.stop_asked:
             if unit.serving:
-                unit.move(ComponentState.STOPPING)
-            self._runtime.publish(events.ComponentStopping(unit.name, self._runtime.at()))
+                unit.set_state(ComponentState.STOPPING)
+            self._runtime.publish(events.ComponentStopping(unit.name, self._runtime.uptime()))
             unit.request_stop(self._reason)
         if self._forced:
             unit.force_stop()
-        allowed = FORCED_STOP if self._forced else unit.component.stop_timeout
+        allowed = FORCED_STOP_SECONDS if self._forced else unit.component.stop_timeout
         if unit.fallback is not None and unit.invocation is not None:
             allowed *= 2
         heapq.heappush(
-            self._deadlines, (trio.current_time() + allowed + GRACE, next(self._tie), unit)
+            self._deadlines, (trio.current_time() + allowed + GRACE_SECONDS, next(self._tie), unit)
         )
 
-    def _ended(self, unit: Unit) -> None:
+    def _on_ended(self, unit: Unit) -> None:
         if unit in self._live:
             self._release(unit)
 
@@ -118,10 +118,10 @@ class OrderedStop:
             if dependency in self._live and dependency in self._waiting:
                 self._waiting[dependency] -= 1
                 if self._waiting[dependency] == 0 and not self._sequential:
-                    self._ask(dependency)
+                    self._request_stop(dependency)
         self._progress.set()
 
-    async def _wait_gone(self, members: set[Unit]) -> None:
+    async def _wait_stopped(self, members: set[Unit]) -> None:
         while not members.isdisjoint(self._live):
             overdue = self._deadlines[0][0] if self._deadlines else trio.current_time() + 60
             with trio.CancelScope(deadline=overdue):
@@ -129,9 +129,9 @@ class OrderedStop:
                 if not self._progress.is_set():
                     await self._progress.wait()
             self._progress = trio.Event()
-            self._give_up_overdue()
+            self._abandon_overdue()
 
-    def _give_up_overdue(self) -> None:
+    def _abandon_overdue(self) -> None:
         now = trio.current_time()
         while self._deadlines and (
             self._deadlines[0][0] <= now or self._deadlines[0][2] not in self._live
@@ -147,7 +147,7 @@ class OrderedStop:
             self.abandoned.append(unit)
             _log.error("%s", unit.stop_error, extra={"component": unit.name})
             self._runtime.publish(
-                events.ComponentStopped(unit.name, self._runtime.at(), unit.stop_error)
+                events.ComponentStopped(unit.name, self._runtime.uptime(), unit.stop_error)
             )
             self._release(unit)
 

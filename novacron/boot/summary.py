@@ -12,9 +12,9 @@ from novacron.boot import events
 from novacron.record import Record
 
 _COLOURS: Final = {"red": "31", "green": "32", "yellow": "33", "cyan": "36", "dim": "2"}
-_RANK: Final = {"rest": 0, "metrics": 1, "peer": 2}
-_LABEL: Final = 12
-_NARROWEST: Final = 24
+_ADDRESS_ORDER: Final = {"rest": 0, "metrics": 1, "peer": 2}
+_LABEL_COLUMNS: Final = 12
+_MIN_COLUMNS: Final = 24
 
 
 class Style(Record):
@@ -37,7 +37,7 @@ class Style(Record):
         return "→" if self.unicode else "->"
 
 
-def ready(event: events.NodeReady, style: Style) -> str:
+def format_ready(event: events.NodeReady, style: Style) -> str:
     """Format the terminal summary of a node that is ready or degraded."""
     degraded = event.state == "degraded" or bool(event.degraded)
     head = style.paint("READY", "bold", "yellow" if degraded else "green")
@@ -48,23 +48,25 @@ def ready(event: events.NodeReady, style: Style) -> str:
     for entry in event.degraded:
         how = " (using its fallback)" if entry.get("fallback") else ""
         words = f"{entry['name']}{how}: {entry['why']}"
-        lines += _entry("degraded", words, style, "yellow")
-        lines += _remedy(str(entry.get("remedy", "")), str(entry.get("key", "")), style)
+        lines += _format_entry("degraded", words, style, "yellow")
+        lines += _format_remedy(str(entry.get("remedy", "")), str(entry.get("key", "")), style)
     for words in event.warnings:
-        lines += _entry("warning", words, style, "yellow")
+        lines += _format_entry("warning", words, style, "yellow")
     # Sort by importance, not by bind order.
-    ranked = sorted(event.addresses.items(), key=lambda item: (_RANK.get(item[0], 9), item[0]))
+    ranked = sorted(
+        event.addresses.items(), key=lambda item: (_ADDRESS_ORDER.get(item[0], 9), item[0])
+    )
     for index, (kind, address) in enumerate(ranked):
-        lines += _entry("serving" if index == 0 else "", f"{kind:<8} {address}", style)
-    lines += _entry("data", event.data_dir, style)
+        lines += _format_entry("serving" if index == 0 else "", f"{kind:<8} {address}", style)
+    lines += _format_entry("data", event.data_dir, style)
     if event.log_file:
-        lines += _entry("logs", event.log_file, style)
+        lines += _format_entry("logs", event.log_file, style)
     if style.terminal:
         lines += ["", "Ctrl-C stops the node."]
     return "\n".join(lines)
 
 
-def failed(event: events.BootFailed, style: Style) -> str:
+def format_failure(event: events.BootFailed, style: Style) -> str:
     """Format the terminal summary of a failed boot and its rollback."""
     failure = event.failure
     # Since the process started; the failure's own `elapsed` is that of the last attempt.
@@ -74,38 +76,38 @@ def failed(event: events.BootFailed, style: Style) -> str:
     if where:
         head += ": " + ", ".join(where)
     lines = [head, ""]
-    lines += _entry("what", str(failure.get("what", "unknown")), style, "red")
+    lines += _format_entry("what", str(failure.get("what", "unknown")), style, "red")
     for label, field in (("why", "why"), ("what to do", "remedy"), ("key", "key")):
         words = str(failure.get(field) or "")
-        lines += _entry(label, _sentence(words) if field == "remedy" else words, style)
-    lines += _rolled_back(event.rollback, style)
+        lines += _format_entry(label, _capitalize(words) if field == "remedy" else words, style)
+    lines += _format_rollback(event.rollback, style)
     if event.report_path:
-        lines += _entry("report", event.report_path, style)
+        lines += _format_entry("report", event.report_path, style)
     return "\n".join(lines)
 
 
-def _rolled_back(rollback: Mapping[str, Any] | None, style: Style) -> list[str]:
+def _format_rollback(rollback: Mapping[str, Any] | None, style: Style) -> list[str]:
     if rollback is None:
         return []
     stopped, undone = rollback.get("stopped") or (), rollback.get("undone") or ()
-    words = f"{counted(len(stopped), 'component')} stopped"
+    words = f"{pluralize(len(stopped), 'component')} stopped"
     if undone:
-        words += f", {counted(len(undone), 'undo step')} ran"
+        words += f", {pluralize(len(undone), 'undo step')} ran"
     took = rollback.get("took")
     if isinstance(took, int | float):
         words += f", in {took:.3f} s"
-    lines = _entry("rolled back", words, style)
+    lines = _format_entry("rolled back", words, style)
     for trouble in rollback.get("failures") or ():
         if isinstance(trouble, Mapping):
             name = trouble.get("component") or trouble.get("name") or ""
             words = f"{name}: {trouble.get('what', '')}" if name else str(trouble.get("what", ""))
         else:
             words = str(trouble)
-        lines += _entry("not undone", words, style, "red")
+        lines += _format_entry("not undone", words, style, "red")
     return lines
 
 
-def clean(words: str) -> str:
+def sanitize(words: str) -> str:
     """Collapse text to one line without control characters, to prevent terminal injection."""
     return "".join(
         character if character.isprintable() else " " for character in " ".join(words.split())
@@ -125,30 +127,34 @@ def wrap(words: str, width: int) -> list[str]:
     return [*lines, line]
 
 
-def _entry(label: str, words: str, style: Style, colour: str = "dim") -> list[str]:
+def _format_entry(label: str, words: str, style: Style, colour: str = "dim") -> list[str]:
     """Format a labelled summary entry, wrapped with a hanging indent."""
     if not words:
         return []
     # Preserve runs of spaces, which align the addresses.
     text = (
-        clean(words) if "  " not in words else "".join(c if c.isprintable() else " " for c in words)
+        sanitize(words)
+        if "  " not in words
+        else "".join(c if c.isprintable() else " " for c in words)
     )
-    indent = 2 + _LABEL
-    lines = wrap(text, max(style.width - indent, _NARROWEST - 4))
-    head = "  " + (style.paint(f"{label:<{_LABEL}}", colour) if label else " " * _LABEL)
+    indent = 2 + _LABEL_COLUMNS
+    lines = wrap(text, max(style.width - indent, _MIN_COLUMNS - 4))
+    head = "  " + (
+        style.paint(f"{label:<{_LABEL_COLUMNS}}", colour) if label else " " * _LABEL_COLUMNS
+    )
     return [head + lines[0], *(" " * indent + line for line in lines[1:])]
 
 
-def _remedy(remedy: str, key: str, style: Style) -> list[str]:
-    words = _sentence(remedy)
+def _format_remedy(remedy: str, key: str, style: Style) -> list[str]:
+    words = _capitalize(remedy)
     if key:
         words = f"{words} [{key}]" if words else f"[{key}]"
-    return _entry("", f"{style.arrow} {words}", style) if words else []
+    return _format_entry("", f"{style.arrow} {words}", style) if words else []
 
 
-def _sentence(words: str) -> str:
+def _capitalize(words: str) -> str:
     return words[:1].upper() + words[1:]
 
 
-def counted(number: int, noun: str) -> str:
+def pluralize(number: int, noun: str) -> str:
     return f"{number} {noun}" if number == 1 else f"{number} {noun}s"

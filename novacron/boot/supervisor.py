@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from novacron.boot import events
-from novacron.boot.graph import topological_order, within
+from novacron.boot.graph import internal_edges, topological_order
 from novacron.boot.runtime import Runtime
 from novacron.boot.stop import OrderedStop
 from novacron.boot.unit import Unit
@@ -30,7 +30,7 @@ from novacron.errors import InvalidError
 
 _log = logging.getLogger("novacron.boot")
 
-NOTICE_DEADLINE = 5.0
+NOTIFY_TIMEOUT_SECONDS = 5.0
 """The time limit for a component's ``dependency_changed``."""
 
 
@@ -57,7 +57,7 @@ class Supervisor:
         """Supervise components until cancelled, which ends restarts but not the components."""
         async with trio.open_nursery() as self._nursery:
             self._runtime.booting = False
-            self._runtime.on_lost = self.lost
+            self._runtime.on_lost = self.on_lost
             task_status.started()
             for unit in self._runtime.units.values():
                 if unit.state in (ComponentState.DEGRADED, ComponentState.FAILED):
@@ -69,7 +69,7 @@ class Supervisor:
         if self._nursery is not None and not self._nursery.cancel_scope.cancel_called:
             self._nursery.start_soon(task, *arguments)
 
-    def lost(self, unit: Unit, error: BaseException) -> None:
+    def on_lost(self, unit: Unit, error: BaseException) -> None:
         _log.error(
             "component failed at run time: %s",
             error,
@@ -81,13 +81,13 @@ class Supervisor:
             return
         if self._runtime.has_fallback(unit):
             deadline = trio.current_time() + self._runtime.start_timeout(unit)
-            self._runtime.launch_fallback(unit, deadline, self._notice_soon)
+            self._runtime.launch_fallback(unit, deadline, self._notify_soon)
         else:
-            self._notice_soon(unit)
+            self._notify_soon(unit)
         self._restore_later(unit)
 
-    def _notice_soon(self, unit: Unit) -> None:
-        self._spawn(self._notify, unit)
+    def _notify_soon(self, unit: Unit) -> None:
+        self._spawn(self._notify_dependents, unit)
 
     def _restore_later(self, unit: Unit, *, at_once: bool = False) -> None:
         if unit.restoring:
@@ -114,7 +114,7 @@ class Supervisor:
                     break
         finally:
             unit.restoring = False
-        await self._restored(unit)
+        await self._finish_restore(unit)
 
     async def _start(self, unit: Unit, attempts: int) -> bool:
         """Start *unit*, and return whether it became fully ready."""
@@ -131,8 +131,8 @@ class Supervisor:
         await settled.wait()
         return unit.state is ComponentState.READY
 
-    async def _restored(self, unit: Unit) -> None:
-        now = self._runtime.at()
+    async def _finish_restore(self, unit: Unit) -> None:
+        now = self._runtime.uptime()
         seconds = now - unit.lost_at if unit.lost_at is not None else 0.0
         unit.lost_at = None
         unit.restorations += 1
@@ -141,7 +141,7 @@ class Supervisor:
         self._runtime.publish(events.ComponentRestored(unit.name, now, seconds))
         _log.info("component restored", extra={"component": unit.name, "seconds": seconds})
         await self._on_restored(unit)
-        await self._notify(unit)
+        await self._notify_dependents(unit)
         for dependent in unit.required_by:
             if (
                 dependent.state
@@ -151,7 +151,7 @@ class Supervisor:
             ):
                 self._restore_later(dependent, at_once=True)
 
-    async def _notify(self, unit: Unit) -> None:
+    async def _notify_dependents(self, unit: Unit) -> None:
         for neighbour in (*unit.required_by, *unit.wanted_by):
             component = neighbour.component
             if (
@@ -160,7 +160,7 @@ class Supervisor:
             ):
                 continue
             try:
-                with trio.fail_after(NOTICE_DEADLINE):
+                with trio.fail_after(NOTIFY_TIMEOUT_SECONDS):
                     await component.dependency_changed(unit.component)
             except Exception:
                 _log.exception(
@@ -178,42 +178,46 @@ class Supervisor:
             unit.restoring = False
 
     async def _restart_with_dependents(self, unit: Unit) -> None:
-        affected = self._requiring(unit)
+        affected = self._running_dependents(unit)
         stop = OrderedStop(self._runtime, f"{unit.name} failed", affected)
         await stop.run()
         if stop.abandoned:
-            self._end(unit, f"{stop.abandoned[0].name} could not be stopped for the restart")
+            self._stop_node_after_loss(
+                unit, f"{stop.abandoned[0].name} could not be stopped for the restart"
+            )
             return
         while True:
             delay = unit.backoff.next_delay(trio.current_time())
             if unit.backoff.exhausted:
-                self._end(unit, "retry budget exhausted")
+                self._stop_node_after_loss(unit, "retry budget exhausted")
                 return
             await trio.sleep(delay)
             if await self._start(unit, attempts=1):
                 break
-        await self._restored(unit)
+        await self._finish_restore(unit)
         for dependent in affected:
-            await self._start_again(dependent)
+            await self._restart_dependent(dependent)
 
-    async def _start_again(self, unit: Unit) -> None:
+    async def _restart_dependent(self, unit: Unit) -> None:
         if any(not dependency.serving for dependency in unit.requires):
             started = False
         else:
             started = await self._start(unit, self._runtime.options.retry.attempts)
         if started:
             await self._on_restored(unit)
-            await self._notify(unit)
+            await self._notify_dependents(unit)
         elif unit.criticality is Criticality.CRITICAL:
-            self._end(unit, "did not start again after its dependency was restarted")
+            self._stop_node_after_loss(
+                unit, "did not start again after its dependency was restarted"
+            )
         else:
             self._restore_later(unit)
 
-    def _end(self, unit: Unit, why: str) -> None:
+    def _stop_node_after_loss(self, unit: Unit, why: str) -> None:
         _log.critical("stopping the node: critical component %s failed: %s", unit.name, why)
         self._stop_node(f"critical component lost: {unit.name} ({why})")
 
-    def _requiring(self, unit: Unit) -> list[Unit]:
+    def _running_dependents(self, unit: Unit) -> list[Unit]:
         """Return the running units that transitively require *unit*, dependencies first."""
         found: set[Unit] = set()
         pending = [unit]
@@ -228,4 +232,4 @@ class Supervisor:
             for name, member in units.items()
             if member in found
         }
-        return [units[name] for name in topological_order(within(edges))]
+        return [units[name] for name in topological_order(internal_edges(edges))]

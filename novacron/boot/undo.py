@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import trio
 
 from novacron.boot import events
-from novacron.boot.checkpoint import BootState, writing
+from novacron.boot.checkpoint import BootState, state_write_errors
 from novacron.boot.events import describe_error
 from novacron.boot.runtime import Runtime
 from novacron.component import JsonObject
@@ -20,7 +20,7 @@ _log = logging.getLogger("novacron.boot")
 
 T = TypeVar("T")
 
-HANDLER_DEADLINE = 30.0
+STEP_TIMEOUT_SECONDS = 30.0
 """Sized for the slowest undo step, restoring a database backup."""
 
 
@@ -47,7 +47,7 @@ class JournalledUndoLog:
     async def _write(self, change: Callable[[], T]) -> T:
         async with self._state.lock:
             remedy = "free some space in the data directory, or make it writable"
-            with writing("cannot write the undo journal", remedy=remedy):
+            with state_write_errors("cannot write the undo journal", remedy=remedy):
                 return await trio.to_thread.run_sync(change)
 
 
@@ -70,7 +70,7 @@ async def undo(state: BootState, runtime: Runtime) -> tuple[list[JsonObject], li
                     why="this version has no such component or step",
                     remedy="boot once with the version that recorded the step",
                 )
-            with trio.fail_after(HANDLER_DEADLINE):
+            with trio.fail_after(STEP_TIMEOUT_SECONDS):
                 await trio.to_thread.run_sync(handler, step.arguments, abandon_on_cancel=True)
             await trio.to_thread.run_sync(state.journal.clear, step.id)
         except Exception as exc:
@@ -79,5 +79,5 @@ async def undo(state: BootState, runtime: Runtime) -> tuple[list[JsonObject], li
             _log.error("undo step failed: %s", exc, extra=entry, exc_info=exc)
         else:
             undone.append(entry)
-        runtime.publish(events.UndoRan(step.component, step.kind, runtime.at(), error))
+        runtime.publish(events.UndoRan(step.component, step.kind, runtime.uptime(), error))
     return undone, failed

@@ -26,7 +26,7 @@ _SERVING = (ComponentState.READY, ComponentState.DEGRADED)
 UNCHECKED = Health(HealthState.UNKNOWN, "not checked yet")
 
 
-FORCED_STOP = 1.0
+FORCED_STOP_SECONDS = 1.0
 """Enough to close a socket or a file, too short to wait for a peer."""
 
 
@@ -96,7 +96,7 @@ class Invocation:
             # The component's tasks failed; re-raise any outside cancellation.
             failures, rest = group.split(Exception)
             if failures is not None and self.error is None:
-                self.error = sole_cause(failures)
+                self.error = unwrap_group(failures)
             if rest is not None:
                 raise rest from None
 
@@ -135,10 +135,10 @@ class Invocation:
         """Cancel a running shutdown, and limit a later one to :data:`FORCED_STOP_SECONDS`."""
         if self._stop_scope is not None:
             self._stop_scope.cancel()
-        self._stop_timeout = min(self._stop_timeout, FORCED_STOP)
+        self._stop_timeout = min(self._stop_timeout, FORCED_STOP_SECONDS)
 
 
-def sole_cause(error: BaseException) -> BaseException:
+def unwrap_group(error: BaseException) -> BaseException:
     """Return the single exception in nested exception groups, or the group if it has several."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
@@ -230,17 +230,17 @@ class Unit:
     def serving(self) -> bool:
         return self.state in _SERVING
 
-    def move(self, state: ComponentState) -> None:
+    def set_state(self, state: ComponentState) -> None:
         self.state = state
         self.component.available = state in _SERVING
 
-    def note_ready(self) -> None:
+    def mark_ready(self) -> None:
         """Mark the unit as ready, and discard earlier health results."""
         self._deep_trouble = False
         self.health = UNCHECKED
-        self.move(ComponentState.READY)
+        self.set_state(ComponentState.READY)
 
-    def note_health(self, depth: HealthDepth, health: Health) -> None:
+    def record_health(self, depth: HealthDepth, health: Health) -> None:
         """Store a health result. A healthy shallow check does not override a failed deep check."""
         if not self.serving:
             return
@@ -250,7 +250,7 @@ class Unit:
             return
         self.health = health
 
-    def note_failure(self, error: BaseException, at: float) -> None:
+    def record_failure(self, error: BaseException, at: float) -> None:
         if not isinstance(error, NovaCronError):
             # A bug: the report needs the traceback.
             _log.error("unexpected exception in component %s", self.name, exc_info=error)
@@ -316,7 +316,9 @@ def _rounded(value: float | None) -> float | None:
     return None if value is None else round(value, 6)
 
 
-def link(definitions: list[Definition], make_backoff: Callable[[], Backoff]) -> dict[str, Unit]:
+def build_units(
+    definitions: list[Definition], make_backoff: Callable[[], Backoff]
+) -> dict[str, Unit]:
     """Create the units by name, in definition order, with their dependencies linked."""
     units = {d.name: Unit(d, make_backoff()) for d in definitions}
     for definition in definitions:

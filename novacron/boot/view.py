@@ -17,7 +17,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, TextIO
 
 from novacron.boot import events, summary
-from novacron.boot.summary import Style, clean
+from novacron.boot.summary import Style, sanitize
 
 if TYPE_CHECKING:
     from novacron.boot.live import LiveView
@@ -71,9 +71,9 @@ class PlainView(View):
     def listen(self, event: events.Event) -> None:
         words = describe(event, self.style)
         if isinstance(event, events.NodeReady):
-            self.write(summary.ready(event, self.style))
+            self.write(summary.format_ready(event, self.style))
         elif isinstance(event, events.BootFailed):
-            self.write(summary.failed(event, self.style))
+            self.write(summary.format_failure(event, self.style))
         elif words:
             self.write(f"[{event.at:8.3f}] {words}")
 
@@ -102,14 +102,14 @@ class TerminalView(View):
         if isinstance(event, events.NodeReady):
             self._end_live()
             self._booting = False
-            self.write(summary.ready(event, self.style))
+            self.write(summary.format_ready(event, self.style))
         elif isinstance(event, events.BootFailed):
             self._end_live()
-            self.write(summary.failed(event, self.style))
+            self.write(summary.format_failure(event, self.style))
         elif isinstance(event, events.NodeStopping):
             self._end_live()
             self._booting = False
-            reason = clean(event.reason)
+            reason = sanitize(event.reason)
             self.write(f"Stopping ({reason}). Press Ctrl-C again to force the stop.")
         elif self._live is None or not self._booting:
             self._after_boot(event)
@@ -149,7 +149,7 @@ def open_view(
         terminal = output.isatty()
     except ValueError:
         terminal = False
-    style = style_of(output, variables, terminal=terminal)
+    style = detect_style(output, variables, terminal=terminal)
     if format == "json":
         return JsonView(output, style)
     if format == "console" or (format == "auto" and terminal):
@@ -158,7 +158,7 @@ def open_view(
     return PlainView(output, style)
 
 
-def style_of(stream: TextIO, environment: Mapping[str, str], *, terminal: bool) -> Style:
+def detect_style(stream: TextIO, environment: Mapping[str, str], *, terminal: bool) -> Style:
     """Detect the output style from ``NO_COLOR``, ``TERM``, the encoding and the terminal width."""
     capable = environment.get("TERM", "dumb") not in ("dumb", "unknown", "")
     # A pipe has no width; 100 columns keeps messages compact.
@@ -196,43 +196,46 @@ def describe(event: events.Event, style: Style) -> str:
         case events.ComponentRetry():
             return style.paint(
                 f"{event.name}: attempt {event.attempt} failed, next in {event.delay:.1f} s: "
-                f"{_error(event.error)}",
+                f"{_format_error(event.error)}",
                 "yellow",
             )
         case events.ComponentFailed():
-            return style.paint(f"{event.name} failed: {_error(event.error)}", "red")
+            return style.paint(f"{event.name} failed: {_format_error(event.error)}", "red")
         case events.ComponentSkipped():
-            return f"{event.name} not started: {clean(event.because)}"
+            return f"{event.name} not started: {sanitize(event.because)}"
         case events.ComponentProgress():
-            return f"{event.name}: {clean(event.message)}"
+            return f"{event.name}: {sanitize(event.message)}"
         case events.ComponentLost():
-            return style.paint(f"{event.name} is down: {_error(event.error)}", "red")
+            return style.paint(f"{event.name} is down: {_format_error(event.error)}", "red")
         case events.ComponentRestored():
             return style.paint(f"{event.name} recovered after {event.seconds:.1f} s", "green")
         case events.RollbackStarted():
-            return f"rolling back: {clean(event.reason)}"
+            return f"rolling back: {sanitize(event.reason)}"
         case events.UndoRan():
             if event.error is None:
                 return f"undone: {event.component} {event.step_kind}"
             return style.paint(
-                f"not undone: {event.component} {event.step_kind}: {_error(event.error)}", "red"
+                f"not undone: {event.component} {event.step_kind}: {_format_error(event.error)}",
+                "red",
             )
         case events.NodeStopping():
-            return f"stopping: {clean(event.reason)}"
+            return f"stopping: {sanitize(event.reason)}"
         case events.ComponentStopping():
             return f"stopping {event.name}"
         case events.ComponentStopped():
             if event.error is None:
                 return f"{event.name} stopped"
-            return style.paint(f"{event.name} did not stop cleanly: {_error(event.error)}", "red")
+            return style.paint(
+                f"{event.name} did not stop cleanly: {_format_error(event.error)}", "red"
+            )
         case events.NodeStopped():
             return f"stopped, exit code {event.code}"
         case _:
             return ""
 
 
-def _error(error: BaseException) -> str:
-    return clean(str(events.as_ours(error)))
+def _format_error(error: BaseException) -> str:
+    return sanitize(str(events.as_novacron_error(error)))
 
 
 def log_event(event: events.Event) -> None:

@@ -50,13 +50,13 @@ class Cache(DegradableComponent, ObservableComponent):
         self._invalidations: Invalidations = Invalidations(network, self._forget)
         self._running = self._falls_back = False
         self._redis: RedisCache | None = None
-        tell = self._invalidations.tell
+        notify = self._invalidations.broadcast
         if settings.engine == "redis":
             from novacron.cache import redis
 
-            self._redis = redis.RedisCache(settings, tell=tell)
+            self._redis = redis.RedisCache(settings, on_delete=notify)
         self.store = self._redis or MemoryCache(
-            max_bytes=settings.max_bytes, ttl=settings.ttl, tell=tell
+            max_bytes=settings.max_bytes, ttl=settings.ttl, on_delete=notify
         )
 
     def preflight(self) -> None:

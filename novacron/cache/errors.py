@@ -30,7 +30,7 @@ class CacheUnavailableError(CacheError, UnavailableError):
     code = "cache.unavailable"
 
 
-class CacheAwayError(CacheUnavailableError):
+class CacheUnreachableError(CacheUnavailableError):
     """The server is unreachable, too slow or not ready yet."""
 
     code = "cache.away"

@@ -17,10 +17,10 @@ from novacron.protocol.frames import decode_payload, encode_payload
 
 CHANGED: Final = "cache.changed"
 """RPC with the changed ``keys``; without that field, any key may have changed."""
-MOST_KEYS: Final = 1000
+MAX_KEYS: Final = 1000
 """Beyond this, a message invalidates all keys."""
-ANSWER_WITHIN: Final = 5.0
-FORGET_AFTER: Final = 300.0
+TIMEOUT_SECONDS: Final = 5.0
+MAX_UNSEEN_SECONDS: Final = 300.0
 """Nodes that have not been seen for this long get no invalidations."""
 
 CHANGES = Counter("novacron_cache_changes_total", "Cache keys invalidated by other nodes.")
@@ -54,18 +54,18 @@ class Invalidations:
             self._network.remove_handler(CHANGED)
             self._nursery = None
 
-    def tell(self, key: str | None) -> None:
+    def broadcast(self, key: str | None) -> None:
         """Send an invalidation of *key* to every node, without waiting."""
         if self._nursery is None:
             return
         for node in self._network.nodes()[1:]:
-            if node["seen_seconds"] > FORGET_AFTER:
+            if node["seen_seconds"] > MAX_UNSEEN_SECONDS:
                 continue
             pending = self._pending.get(node["node_id"])
             if pending is None:
                 pending = self._pending[node["node_id"]] = {}
                 self._nursery.start_soon(self._send, node["node_id"], pending)
-            pending[key if len(pending) < MOST_KEYS else None] = None
+            pending[key if len(pending) < MAX_KEYS else None] = None
 
     async def _send(self, node_id: str, pending: dict[str | None, None]) -> None:
         try:
@@ -73,7 +73,7 @@ class Invalidations:
                 body = encode_payload({} if None in pending else {"keys": [*pending]})
                 pending.clear()
                 session = await self._network.reach(node_id)
-                await session.request(CHANGED, body, within=ANSWER_WITHIN)
+                await session.request(CHANGED, body, within=TIMEOUT_SECONDS)
         except NovaCronError as exc:
             _log.debug("cannot send cache invalidations to node %s: %s", node_id, exc)
         finally:

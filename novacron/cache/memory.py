@@ -24,7 +24,7 @@ Listener = Callable[[str | None], None]
 Entry = tuple[bytes, float, int]
 """The value, its expiry, and the bytes that it counts against the limit."""
 
-ENTRY_BYTES = 560
+ENTRY_OVERHEAD_BYTES = 560
 """Object headers, tuple, dictionary slots and up to two heap items. Rounded up from 515 bytes of
 RSS per entry, measured on CPython 3.11 with 300,000 small entries overwritten twice."""
 
@@ -91,15 +91,15 @@ class MemoryCache:
         *,
         max_bytes: int,
         ttl: float,
-        longest: float = math.inf,
+        max_ttl: float = math.inf,
         clock: Callable[[], float] = time.monotonic,
-        tell: Listener = lambda key: None,
+        on_delete: Listener = lambda key: None,
     ) -> None:
         self._max_bytes = max_bytes
         self._ttl = ttl
-        self._longest = longest
+        self._max_ttl = max_ttl
         self._clock = clock
-        self._tell = tell
+        self._on_delete = on_delete
         self._entries = _Entries(max_bytes, clock)
         self._loads: dict[str, Load] = {}
         """The running loads whose key has not changed since they began."""
@@ -125,10 +125,10 @@ class MemoryCache:
 
     async def delete(self, key: str) -> bool:
         """Invalidate *key* on all nodes. Returns whether there was a value."""
-        there = self.forget(key)
-        self._counts["deletes"] += there
-        self._tell(key)
-        return there
+        existed = self.forget(key)
+        self._counts["deletes"] += existed
+        self._on_delete(key)
+        return existed
 
     async def get_or_load(self, key: str, loader: Loader, *, ttl: float | None = None) -> bytes:
         """Return the cached value, or load it with *loader* and cache it for *ttl* seconds.
@@ -147,7 +147,7 @@ class MemoryCache:
         while (value := self.get_nowait(key)) is None:
             load = self._loads.get(key)
             if load is None:
-                return await self._lead(key, loader, self._ttl if ttl is None else ttl)
+                return await self._run_single_flight(key, loader, self._ttl if ttl is None else ttl)
             asked = self._clock()
             await load.done.wait()
             # Only now is the expiry known: the load may have found a value that was about to expire.
@@ -190,11 +190,11 @@ class MemoryCache:
             "max_bytes": self._max_bytes,
         }
 
-    async def _lead(self, key: str, loader: Loader, ttl: float) -> bytes:
-        _require(isinstance(key, str) and ttl > 0)
-        load = self._loads[key] = Load(self._clock() + self._longest)
+    async def _run_single_flight(self, key: str, loader: Loader, ttl: float) -> bytes:
+        _require_valid_entry(isinstance(key, str) and ttl > 0)
+        load = self._loads[key] = Load(self._clock() + self._max_ttl)
         try:
-            load.value = await self._load(key, loader, min(ttl, self._longest), load)
+            load.value = await self._load(key, loader, min(ttl, self._max_ttl), load)
             return load.value
         except Exception as error:
             self._counts["load_failures"] += 1
@@ -210,8 +210,8 @@ class MemoryCache:
         LOADS.inc(self.engine)
         until = self._clock() + ttl
         value = await loader()
-        _require(isinstance(value, bytes))
-        if self._loads.get(key) is load and not self._keep(key, value, until):
+        _require_valid_entry(isinstance(value, bytes))
+        if self._loads.get(key) is load and not self._store_entry(key, value, until):
             raise CacheLimitError(
                 "a value is too large for the cache",
                 why=f"the value and its key exceed the cache size of {self._max_bytes} bytes",
@@ -220,10 +220,12 @@ class MemoryCache:
             )
         return value
 
-    def _keep(self, key: str, value: bytes, until: float) -> bool:
+    def _store_entry(self, key: str, value: bytes, until: float) -> bool:
         """Store an entry in memory; return False if it is too large for the cache."""
         # Characters may take up to four bytes each in memory.
-        size = len(value) + (len(key) if key.isascii() else sys.getsizeof(key)) + ENTRY_BYTES
+        size = (
+            len(value) + (len(key) if key.isascii() else sys.getsizeof(key)) + ENTRY_OVERHEAD_BYTES
+        )
         if size > self._max_bytes:
             self._counts["oversize"] += 1
             return False
@@ -233,7 +235,7 @@ class MemoryCache:
         return True
 
 
-def _require(valid: bool) -> None:
+def _require_valid_entry(valid: bool) -> None:
     if not valid:
         raise CacheInvalidError(
             "invalid cache entry",

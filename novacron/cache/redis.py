@@ -29,15 +29,15 @@ from novacron.cache.memory import HITS, Listener, Load, Loader, MemoryCache
 from novacron.cache.redis_client import RedisClient
 from novacron.config.schema import CacheSettings
 
-LOAD_WAIT: Final = 5.0
+LOAD_WAIT_SECONDS: Final = 5.0
 """How long to wait for another node that is loading the same value."""
-FIRST_PAUSE: Final = 0.001
-LONGEST_PAUSE: Final = 0.05
+FIRST_POLL_SECONDS: Final = 0.001
+MAX_POLL_SECONDS: Final = 0.05
 
 _VALUE: Final = b"="
 _CLAIM: Final = b"?"
 """Every stored string begins with one of these."""
-_NOTHING: Final = -2
+_PTTL_MISSING_KEY: Final = -2
 
 # KEYS: name. ARGV: claim, value; without a value the claim is removed.
 _SETTLE: Final = b"""
@@ -62,15 +62,15 @@ class RedisCache(MemoryCache):
         settings: CacheSettings,
         *,
         clock: Callable[[], float] = now,
-        tell: Listener = lambda key: None,
+        on_delete: Listener = lambda key: None,
     ) -> None:
         redis = settings.redis
         super().__init__(
             max_bytes=settings.max_bytes,
             ttl=settings.ttl,
-            longest=redis.max_staleness,
+            max_ttl=redis.max_staleness,
             clock=clock,
-            tell=tell,
+            on_delete=on_delete,
         )
         self.client = RedisClient(redis, greeting=[(b"SCRIPT", b"LOAD", _SETTLE)])
         self._prefix = b""
@@ -88,35 +88,42 @@ class RedisCache(MemoryCache):
         value = self.get_nowait(key)
         if value is not None:
             return value
-        name, sent = self._name(key), self._clock()
+        name, sent = self._redis_key(key), self._clock()
         mark = self._reads.setdefault(key, object())
         try:
             # In this order: a value that is written in between expires later, not sooner.
-            found = self._found(await self.client.ask((b"PTTL", name), (b"GET", name)), sent)
+            found = self._parse_hit(
+                await self.client.execute((b"PTTL", name), (b"GET", name)), sent
+            )
         finally:
             unchanged = self._reads.pop(key, None) is mark
         if found is None:
             return None
         if unchanged:
-            self._keep(key, *found)
+            self._store_entry(key, *found)
         return found[0]
 
     async def delete(self, key: str) -> bool:
-        there = self.forget(key)
+        existed = self.forget(key)
         try:
-            replies = await self.client.ask(
-                (b"GET", self._name(key)),
+            replies = await self.client.execute(
+                (b"GET", self._redis_key(key)),
                 # During an upgrade, nodes of the previous release share the server. They keep values
                 # under other names, and listen on a channel.
-                (b"UNLINK", self._name(key), self._name(key, b"v:"), self._name(key, b"l:")),
-                (b"PUBLISH", self._prefix + b"changed", bytes(8) + b"v" + _bytes(key)),
+                (
+                    b"UNLINK",
+                    self._redis_key(key),
+                    self._redis_key(key, b"v:"),
+                    self._redis_key(key, b"l:"),
+                ),
+                (b"PUBLISH", self._prefix + b"changed", bytes(8) + b"v" + _encode_key(key)),
             )
-            there = there or (replies is not None and (replies[0] or b"").startswith(_VALUE))
+            existed = existed or (replies is not None and (replies[0] or b"").startswith(_VALUE))
         finally:
             self.forget(key)  # a read may have brought it back meanwhile
-            self._tell(key)
-        self._counts["deletes"] += there
-        return there
+            self._on_delete(key)
+        self._counts["deletes"] += existed
+        return existed
 
     def forget(self, key: str | None) -> bool:
         if key is None:
@@ -140,62 +147,62 @@ class RedisCache(MemoryCache):
             if found is not None:
                 value, load.until = found
                 if self._loads.get(key) is load:
-                    self._keep(key, *found)
+                    self._store_entry(key, *found)
                 return value
             value = await super()._load(key, loader, ttl, load)
         except BaseException:
             with trio.CancelScope(shield=True):  # bounded by the timeout of the call
-                await self._settle(key, claim)
+                await self._resolve_claim(key, claim)
             raise
         # A claim that timed out may have reached Redis after the loader began, and would expire too late.
         share = claimed and self._loads.get(key) is load
-        await self._settle(key, claim, value if share else None)
+        await self._resolve_claim(key, claim, value if share else None)
         return value
 
     async def _find_or_claim(
         self, key: str, claim: bytes, milliseconds: int
     ) -> tuple[tuple[bytes, float] | None, bool]:
         """Return a key's value and expiry from Redis, if any, and whether *claim* was stored."""
-        name, pause = self._name(key), FIRST_PAUSE
-        give_up = self._clock() + LOAD_WAIT
+        name, pause = self._redis_key(key), FIRST_POLL_SECONDS
+        give_up = self._clock() + LOAD_WAIT_SECONDS
         while True:
             sent = self._clock()
-            replies = await self.client.ask(
+            replies = await self.client.execute(
                 (b"PTTL", name), (b"SET", name, claim, b"NX", b"GET", b"PX", milliseconds)
             )
-            found = self._found(replies, sent)
+            found = self._parse_hit(replies, sent)
             if found is not None or replies is None or replies[1] is None or sent > give_up:
                 return found, replies is not None and replies[1] is None
-            if not replies[1].startswith(_CLAIM) and replies[0] != _NOTHING:
-                await self.client.ask((b"UNLINK", name))  # a foreign or unusable value
+            if not replies[1].startswith(_CLAIM) and replies[0] != _PTTL_MISSING_KEY:
+                await self.client.execute((b"UNLINK", name))  # a foreign or unusable value
             await trio.sleep(pause)
-            pause = min(pause * 2, LONGEST_PAUSE)
+            pause = min(pause * 2, MAX_POLL_SECONDS)
 
-    def _found(self, replies: list[Any] | None, sent: float) -> tuple[bytes, float] | None:
+    def _parse_hit(self, replies: list[Any] | None, sent: float) -> tuple[bytes, float] | None:
         """Return the value and expiry from the replies to a PTTL and GET sent at *sent*."""
         if replies is None or replies[1] is None or not replies[1].startswith(_VALUE):
             return None
         left = replies[0]
-        if not 0 < left <= _milliseconds(self._longest):
+        if not 0 < left <= _milliseconds(self._max_ttl):
             return None  # no expiry, or the server's clock was set back
         self._misses -= 1
         self._hits += 1
         HITS.inc(self.engine)
         return replies[1][1:], sent + (left - 1) / 1000  # the server's clock has whole milliseconds
 
-    async def _settle(self, key: str, claim: bytes, value: bytes | None = None) -> None:
+    async def _resolve_claim(self, key: str, claim: bytes, value: bytes | None = None) -> None:
         """If *claim* is still in Redis, replace it with *value*, or remove it."""
         words = [claim] if value is None else [claim, _VALUE + value]
-        await self.client.ask((b"EVALSHA", _SETTLE_NAME, 1, self._name(key), *words))
+        await self.client.execute((b"EVALSHA", _SETTLE_NAME, 1, self._redis_key(key), *words))
 
-    def _name(self, key: str, kind: bytes = b"2:") -> bytes:
-        return self._prefix + kind + _bytes(key)
+    def _redis_key(self, key: str, kind: bytes = b"2:") -> bytes:
+        return self._prefix + kind + _encode_key(key)
 
 
 def _milliseconds(seconds: float) -> int:
     return max(1, math.ceil(seconds * 1000))
 
 
-def _bytes(key: str) -> bytes:
+def _encode_key(key: str) -> bytes:
     # Half a surrogate pair is a key like any other.
     return key.encode("utf-8", "surrogatepass")

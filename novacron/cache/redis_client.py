@@ -18,7 +18,6 @@ import trio
 
 from novacron.address import partition_address
 from novacron.cache.errors import (
-    CacheAwayError,
     CacheDeniedError,
     CacheFrozenError,
     CacheFullError,
@@ -26,30 +25,31 @@ from novacron.cache.errors import (
     CacheProtocolError,
     CacheRefusedError,
     CacheUnavailableError,
+    CacheUnreachableError,
 )
-from novacron.cache.redis_errors import KEY, Refusal, failed
+from novacron.cache.redis_errors import KEY, Refusal, to_cache_error
 from novacron.config.schema import RedisSettings
 from novacron.errors import SecurityError
 from novacron.observe import Counter
 from novacron.security.keys.references import read_secret
 from novacron.system_calls import memfd_create
 
-BEAT: Final = 1.0
-PAUSE: Final = 0.05
-CONNECTIONS: Final = 4
+HEARTBEAT_SECONDS: Final = 1.0
+RECONNECT_SECONDS: Final = 0.05
+POOL_SIZE: Final = 4
 
 FAILURES = Counter(
     "novacron_cache_failures_total", "Calls to Redis that failed, by kind of failure.", ("kind",)
 )
 
-DOUBTS = Counter(
+FALLBACKS = Counter(
     "novacron_cache_doubts_total",
     "Times that Redis became unavailable and the cache fell back to memory.",
 )
 
-_KINDS: Final = b"+-:$"
-_LONGEST_LINE: Final = 64 * 1024
-_LONGEST: Final = 512 * 1024**2
+_REPLY_PREFIXES: Final = b"+-:$"
+_MAX_LINE_BYTES: Final = 64 * 1024
+_MAX_VALUE_BYTES: Final = 512 * 1024**2
 
 _log = logging.getLogger("novacron.cache")
 
@@ -64,12 +64,15 @@ class _Connection:
         self._received = bytearray()
 
     async def send(self, commands: Sequence[Words]) -> None:
-        await self.stream.send_all(b"".join(map(pack, commands)))
+        await self.stream.send_all(b"".join(map(encode_command, commands)))
 
-    async def answer(self) -> Any:
+    async def read_reply(self) -> Any:
         """Read the next reply, an error as a :class:`Refusal`. Raises ValueError if not RESP."""
         while (end := self._received.find(b"\r\n")) < 0:
-            if bytes(self._received[:1]) not in _KINDS or len(self._received) > _LONGEST_LINE:
+            if (
+                bytes(self._received[:1]) not in _REPLY_PREFIXES
+                or len(self._received) > _MAX_LINE_BYTES
+            ):
                 raise ValueError("invalid Redis reply")
             await self._receive()
         line = self._take(end)
@@ -81,7 +84,7 @@ class _Connection:
         number = int(rest)
         if kind == b":":
             return number
-        if kind != b"$" or number > _LONGEST:
+        if kind != b"$" or number > _MAX_VALUE_BYTES:
             raise ValueError("invalid Redis reply")
         if number < 0:
             return None
@@ -116,7 +119,7 @@ class RedisClient:
             (b"CLIENT", b"SETNAME", b"novacron"),
             *greeting,
         ]
-        self._give, self._take = trio.open_memory_channel[_Connection](CONNECTIONS)
+        self._give, self._take = trio.open_memory_channel[_Connection](POOL_SIZE)
         self._open = 0
         """Number of open connections, idle or in use."""
         self._lost = trio.Event()
@@ -141,7 +144,7 @@ class RedisClient:
         self.running, self.error = True, None
         try:
             try:
-                await self._in_time(self._connect, "connect_timeout")
+                await self._with_timeout(self._connect, "connect_timeout")
             except CacheUnavailableError as error:
                 self.error = error
                 raise
@@ -150,53 +153,53 @@ class RedisClient:
                 try:
                     await self._heartbeat(beat)
                 except CacheUnavailableError as error:
-                    await self._failed(error)
-                await trio.sleep(PAUSE)
-                with trio.move_on_after(BEAT):
+                    await self._handle_failure(error)
+                await trio.sleep(RECONNECT_SECONDS)
+                with trio.move_on_after(HEARTBEAT_SECONDS):
                     await self._lost.wait()
         finally:
             self.running = False
             await self._close_idle()
 
-    async def ask(self, *commands: Words) -> list[Any] | None:
+    async def execute(self, *commands: Words) -> list[Any] | None:
         """Pipeline *commands* and return the replies; None if Redis is down or rejects one."""
         if not self.usable:
             return None
         try:
-            return await self._in_time(lambda: self._exchange(commands), "timeout")
+            return await self._with_timeout(lambda: self._exchange(commands), "timeout")
         except CacheUnavailableError as error:
-            await self._failed(error)
+            await self._handle_failure(error)
             return None
 
     async def _heartbeat(self, beat: Words) -> None:
         """Refill the pool and send *beat*. Raises CacheUnavailableError."""
         self._lost = trio.Event()
-        while self._open < CONNECTIONS:
-            await self._in_time(self._connect, "connect_timeout")
-        await self._in_time(lambda: self._exchange([beat]), "connect_timeout")
+        while self._open < POOL_SIZE:
+            await self._with_timeout(self._connect, "connect_timeout")
+        await self._with_timeout(lambda: self._exchange([beat]), "connect_timeout")
         if not self.usable:
             _log.info("reconnected to Redis at %s", self._address)
         self.error = None
 
-    async def _failed(self, error: CacheUnavailableError) -> None:
+    async def _handle_failure(self, error: CacheUnavailableError) -> None:
         FAILURES.inc(error.code.rpartition(".")[2])
         if isinstance(error, CacheRefusedError):
             return  # that command alone
         was_usable, self.error = self.usable, error
         if was_usable and not self.usable:
-            DOUBTS.inc()
+            FALLBACKS.inc()
             _log.warning("cache falls back to memory: %s", error)
             await self._close_idle()
 
-    async def _in_time(self, work: Callable[[], Awaitable[T]], setting: str) -> T:
+    async def _with_timeout(self, work: Callable[[], Awaitable[T]], setting: str) -> T:
         """Run *work* within the timeout named *setting*. Raises CacheUnavailableError."""
         within: float = getattr(self._settings, setting)
         try:
             with trio.move_on_after(within):
                 return await work()
         except (OSError, ValueError, trio.BrokenResourceError, Refusal) as error:
-            raise failed(error, self._address) from error
-        raise CacheAwayError(
+            raise to_cache_error(error, self._address) from error
+        raise CacheUnreachableError(
             f"cannot use Redis at {self._address}",
             why=f"timed out after {within:g} s",
             remedy="check that Redis is running, that the TLS settings match, and its SLOWLOG",
@@ -205,14 +208,14 @@ class RedisClient:
 
     async def _exchange(self, commands: Sequence[Words]) -> list[Any]:
         connection = await self._take.receive()
-        whole = False
+        reusable = False
         try:
             await connection.send(commands)
-            answers = [await connection.answer() for _ in commands]
-            whole = self.running
+            answers = [await connection.read_reply() for _ in commands]
+            reusable = self.running
         finally:
             # A connection with an unread reply is of no use to the next call.
-            if whole:
+            if reusable:
                 self._give.send_nowait(connection)
             else:
                 await self._close(connection)
@@ -238,11 +241,11 @@ class RedisClient:
                 login = [(b"AUTH", self._settings.user or "default", password or "")]
             await connection.send([*login, (b"INFO", b"server", b"replication"), *self._greeting])
             for number in range(len(login) + 1 + len(self._greeting)):
-                answer = await connection.answer()
+                answer = await connection.read_reply()
                 if isinstance(answer, Refusal):
                     raise answer
                 if number == len(login):
-                    self._check(answer)
+                    self._check_server_role(answer)
         except BaseException:
             await trio.aclose_forcefully(stream)
             raise
@@ -250,7 +253,7 @@ class RedisClient:
         self.connections += 1
         self._give.send_nowait(connection)
 
-    def _check(self, information: Any) -> None:
+    def _check_server_role(self, information: Any) -> None:
         """Raise CacheProtocolError, ValueError or Refusal unless Redis is a standalone primary."""
         if not isinstance(information, bytes):
             raise ValueError("invalid Redis reply")
@@ -277,7 +280,7 @@ class RedisClient:
                 await self._close(self._take.receive_nowait())
 
 
-def pack(words: Words) -> bytes:
+def encode_command(words: Words) -> bytes:
     """Encode a command as a RESP array of strings."""
     packed = [word if isinstance(word, bytes) else str(word).encode() for word in words]
     return b"*%d\r\n" % len(packed) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in packed)
@@ -291,7 +294,9 @@ def read_credentials(settings: RedisSettings) -> tuple[str | None, ssl.SSLContex
     password = None
     if settings.password is not None:
         try:
-            password = _secret(settings.password, "password", CacheDeniedError).strip().decode()
+            password = (
+                _read_redis_secret(settings.password, "password", CacheDeniedError).strip().decode()
+            )
         except UnicodeDecodeError as error:
             raise CacheDeniedError(
                 "cannot use the password for Redis",
@@ -299,17 +304,17 @@ def read_credentials(settings: RedisSettings) -> tuple[str | None, ssl.SSLContex
                 remedy="set another password, here and in the Redis ACL",
                 key=f"{KEY}.password",
             ) from error
-    return password, None if settings.tls == "off" else _context(settings)
+    return password, None if settings.tls == "off" else _create_tls_context(settings)
 
 
-def _secret(reference: str, key: str, failure: type[CacheUnavailableError]) -> bytes:
+def _read_redis_secret(reference: str, key: str, failure: type[CacheUnavailableError]) -> bytes:
     try:
         return read_secret(reference, key=f"{KEY}.{key}")
     except SecurityError as error:
         raise failure(error.what, why=error.why, remedy=error.remedy, key=error.key) from error
 
 
-def _context(settings: RedisSettings) -> ssl.SSLContext:
+def _create_tls_context(settings: RedisSettings) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     if settings.ca_certificate is None:
@@ -318,7 +323,7 @@ def _context(settings: RedisSettings) -> ssl.SSLContext:
         try:
             context.load_verify_locations(settings.ca_certificate)
         except (ssl.SSLError, OSError) as error:
-            raise _unusable(settings.ca_certificate, error, "ca_certificate") from error
+            raise _certificate_error(settings.ca_certificate, error, "ca_certificate") from error
     if settings.certificate is not None:
         _load_client_certificate(context, settings.certificate, settings.private_key)
     return context
@@ -334,7 +339,7 @@ def _load_client_certificate(
             remedy="set both the certificate and the private key, or neither",
             key=f"{KEY}.private_key",
         )
-    key = _secret(reference, "private_key", CacheIdentityError)
+    key = _read_redis_secret(reference, "private_key", CacheIdentityError)
     # OpenSSL takes keys from files alone. This one has no name and never touches a disk.
     descriptor = memfd_create("novacron-redis-key")
     try:
@@ -342,12 +347,12 @@ def _load_client_certificate(
         # Without a password OpenSSL would ask for one on the terminal, and wait.
         context.load_cert_chain(certificate, f"/proc/self/fd/{descriptor}", password="")
     except (ssl.SSLError, OSError) as error:
-        raise _unusable(certificate, error, "certificate") from error
+        raise _certificate_error(certificate, error, "certificate") from error
     finally:
         os.close(descriptor)
 
 
-def _unusable(path: str, error: OSError, key: str) -> CacheIdentityError:
+def _certificate_error(path: str, error: OSError, key: str) -> CacheIdentityError:
     why = getattr(error, "reason", None) or error.strerror or type(error).__name__
     return CacheIdentityError(
         f"cannot use the certificate {path}",

@@ -7,7 +7,6 @@ import ssl
 from typing import Final
 
 from novacron.cache.errors import (
-    CacheAwayError,
     CacheDeniedError,
     CacheFrozenError,
     CacheFullError,
@@ -16,6 +15,7 @@ from novacron.cache.errors import (
     CacheReadOnlyError,
     CacheRefusedError,
     CacheUnavailableError,
+    CacheUnreachableError,
 )
 
 KEY = "cache.redis"
@@ -31,13 +31,13 @@ class Refusal(Exception):
     """An error reply from Redis: usually an upper-case code and a message."""
 
 
-def failed(error: BaseException, address: str) -> CacheUnavailableError:
+def to_cache_error(error: BaseException, address: str) -> CacheUnavailableError:
     """Convert a Redis connection failure to a cache error. ValueError means a malformed reply."""
     what = f"cannot use Redis at {address}"
     why = "the connection was closed"
-    for cause in _causes(error):
+    for cause in _exception_chain(error):
         if isinstance(cause, Refusal):
-            return _refused(str(cause), address)
+            return _error_from_reply(str(cause), address)
         if isinstance(cause, ssl.SSLError):
             return _tls_failure(cause, what)
         if isinstance(cause, ValueError):
@@ -51,7 +51,7 @@ def failed(error: BaseException, address: str) -> CacheUnavailableError:
             # Prefer the errno's text: Trio's message contains the address as a Python value.
             number = cause.errno or 0
             why = os.strerror(number) if number > 0 else cause.strerror
-    return CacheAwayError(
+    return CacheUnreachableError(
         what,
         why=why,
         remedy="check that Redis is running and reachable, and that the TLS settings match",
@@ -59,62 +59,62 @@ def failed(error: BaseException, address: str) -> CacheUnavailableError:
     )
 
 
-def _refused(text: str, address: str) -> CacheUnavailableError:
+def _error_from_reply(text: str, address: str) -> CacheUnavailableError:
     what = f"cannot use Redis at {address}"
-    said = text.partition(" script: ")[0].strip().rstrip(".")[:200]
-    if said.startswith(("NOAUTH", "WRONGPASS", "DENIED", "ERR AUTH")):
+    reply = text.partition(" script: ")[0].strip().rstrip(".")[:200]
+    if reply.startswith(("NOAUTH", "WRONGPASS", "DENIED", "ERR AUTH")):
         return CacheDeniedError(
             what,
-            why=f"the server rejected the credentials ({said})",
+            why=f"the server rejected the credentials ({reply})",
             remedy="correct the user and password here, or protected-mode and the ACL users in Redis",
             key=f"{KEY}.password",
         )
-    if said.startswith("NOPERM"):
+    if reply.startswith("NOPERM"):
         return CacheDeniedError(
             what,
-            why=f"the Redis user lacks a required permission ({said})",
+            why=f"the Redis user lacks a required permission ({reply})",
             remedy=f"grant the user these permissions on the prefix's keys and channels: {RIGHTS}",
             key=f"{KEY}.user",
         )
-    if said.startswith(("READONLY", "MASTERDOWN")):
+    if reply.startswith(("READONLY", "MASTERDOWN")):
         return CacheReadOnlyError(
             what,
             why="the server is a read-only replica and may lag behind",
             remedy="use the primary, or an address that follows it",
             key=f"{KEY}.address",
         )
-    if said.startswith(("BUSY ", "LOADING", "NOSCRIPT", "ERR max number")):
-        return CacheAwayError(
+    if reply.startswith(("BUSY ", "LOADING", "NOSCRIPT", "ERR max number")):
+        return CacheUnreachableError(
             what,
-            why=f"the server is temporarily unavailable ({said})",
+            why=f"the server is temporarily unavailable ({reply})",
             remedy="see the runbook cache-away; the node reconnects automatically",
             key=f"{KEY}.address",
         )
-    if said.startswith(("ERR unknown", "ERR syntax")):
-        command = said.partition(",")[0]  # The rest holds values.
+    if reply.startswith(("ERR unknown", "ERR syntax")):
+        command = reply.partition(",")[0]  # The rest holds values.
         return CacheProtocolError(
             what,
             why=f"the server does not support a required command ({command})",
             remedy="use Redis 7 or newer, with the required commands enabled",
             key=f"{KEY}.address",
         )
-    if said.startswith("OOM"):
+    if reply.startswith("OOM"):
         return CacheFullError(
             f"Redis at {address} is out of memory",
-            why=said,
+            why=reply,
             remedy="give Redis more memory, or a maxmemory-policy that evicts",
             key=f"{KEY}.address",
         )
-    if said.startswith(("MISCONF", "NOREPLICAS")):
+    if reply.startswith(("MISCONF", "NOREPLICAS")):
         return CacheFrozenError(
             f"Redis at {address} rejects writes",
-            why=said,
+            why=reply,
             remedy="free or repair the disk that Redis saves to, or restore its replicas",
             key=f"{KEY}.address",
         )
     return CacheRefusedError(
         f"Redis at {address} refused a command",
-        why=said,
+        why=reply,
         remedy="check whether another application uses the same keys",
         key=f"{KEY}.prefix",
     )
@@ -138,7 +138,7 @@ def _tls_failure(error: ssl.SSLError, what: str) -> CacheIdentityError:
     )
 
 
-def _causes(error: BaseException) -> list[BaseException]:
+def _exception_chain(error: BaseException) -> list[BaseException]:
     found: list[BaseException] = []
     pending: list[BaseException | None] = [error]
     while pending:

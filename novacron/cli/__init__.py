@@ -18,7 +18,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from novacron import exits, locales
-from novacron.standard_streams import open_missing, printing, tolerate_lost_errors
+from novacron.standard_streams import ignore_stderr_failures, open_missing, run_with_output
 
 if TYPE_CHECKING:
     import argparse
@@ -92,7 +92,7 @@ DEFAULT_ACTIONS = {
 SYNONYMS = {"ls": "list", "ps": "list", "rm": "delete", "info": "show", "inspect": "show"}
 """Aliases for the actions of ``vm``, ``image`` and ``context``."""
 
-_BEFORE_COMMANDS = ("-c", "--config", "--context", "--set", "--data-dir", "--log-")
+_LEADING_OPTIONS = ("-c", "--config", "--context", "--set", "--data-dir", "--log-")
 """Prefixes of the configuration options, which may also precede the command."""
 
 EXIT_INTERRUPTED = 130
@@ -111,12 +111,12 @@ def main(argv: Sequence[str] | None = None) -> int:
         atexit.register(gc.freeze)
         os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "__all__")  # as a boot does
         open_missing()
-        tolerate_lost_errors()
-        locales.adapt()
+        ignore_stderr_failures()
+        locales.ensure_utf8_mode()
     arguments = list(sys.argv[1:] if argv is None else argv)
     typed = tuple(arguments)
     leading: list[str] = []
-    if arguments[:1] and arguments[0].startswith(_BEFORE_COMMANDS):
+    if arguments[:1] and arguments[0].startswith(_LEADING_OPTIONS):
         from novacron.cli.parser import split_leading
 
         try:
@@ -128,7 +128,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         arguments = [*(one for one in arguments[1:] if not one.startswith("-")), "--help"]
     if arguments[:1] == ["boot"] and not _inspects_boot(arguments):
         # The node parses its own options.
-        return become_node([*leading, *arguments[1:]])
+        return exec_node([*leading, *arguments[1:]])
 
     from novacron.cli.parser import build_parser
     from novacron.errors import ConfigError, InvalidError, NovaCronError
@@ -147,7 +147,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except SystemExit as exit:  # argparse has printed its message already.
         return exit.code if isinstance(exit.code, int) else exits.USAGE
     try:
-        return printing(lambda: _run(args, leading, typed), "novacron: ")
+        return run_with_output(lambda: _run_command(args, leading, typed), "novacron: ")
     except NovaCronError as error:
         from novacron.cli.output.failure import print_error
 
@@ -160,7 +160,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         return EXIT_INTERRUPTED
 
 
-def _run(args: argparse.Namespace, leading: Sequence[str], typed: Sequence[str]) -> int:
+def _run_command(args: argparse.Namespace, leading: Sequence[str], typed: Sequence[str]) -> int:
     from novacron import rights
     from novacron.cli.admin import dispatch
     from novacron.cli.context_file import check_local
@@ -170,7 +170,7 @@ def _run(args: argparse.Namespace, leading: Sequence[str], typed: Sequence[str])
     args.asks_node = dispatch.asks_node(args)
     add_leading(args, leading)
     # The admin service gets commands that were checked already.
-    if hasattr(args, "settings") and not args.asks_node and not rights.is_acting():
+    if hasattr(args, "settings") and not args.asks_node and not rights.can_switch_user():
         check_local(args)
     return dispatch.run(args, typed, lambda: int(args.run(args)))
 
@@ -189,6 +189,6 @@ def _parse_inspection(options: Sequence[str]) -> argparse.Namespace:
     return args
 
 
-def become_node(options: Sequence[str]) -> int:
+def exec_node(options: Sequence[str]) -> int:
     """Replace this process with the node, so that signals and systemd reach it directly."""
     os.execv(sys.executable, [sys.executable, "-m", "novacron.boot", *options])

@@ -49,7 +49,7 @@ def add_node_action(
     return parser
 
 
-def add_shared_options(actions: Subparsers, *, passed_on: bool = True) -> None:
+def add_shared_options(actions: Subparsers, *, forwardable: bool = True) -> None:
     """Add the node selection options to every subcommand in *actions*, after its own.
 
     Args:
@@ -57,12 +57,12 @@ def add_shared_options(actions: Subparsers, *, passed_on: bool = True) -> None:
     """
     for parser in actions.choices.values():
         if parser.get_default("run") is not None:
-            add_asking_options(parser, passed_on=passed_on)
+            add_client_options(parser, forwardable=forwardable)
 
 
-def add_asking_options(parser: argparse.ArgumentParser, *, passed_on: bool = True) -> None:
+def add_client_options(parser: argparse.ArgumentParser, *, forwardable: bool = True) -> None:
     """Add the node selection and configuration options to one command."""
-    if passed_on:
+    if forwardable:
         parser.add_argument(
             "--node",
             dest="at_node",
@@ -85,7 +85,7 @@ def add_quiet_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-q", "--quiet", action="store_true", help="print only errors")
 
 
-def part(text: str) -> str:
+def quote_segment(text: str) -> str:
     """Percent-encode *text* as one URL path segment; the node validates it."""
     from urllib.parse import quote
 

@@ -10,15 +10,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from novacron import rights
-from novacron.address import dialable, is_loopback, join_address
+from novacron.address import connectable_host, is_loopback, join_address
 from novacron.cli.client_errors import GatewayError, NodeBusyError, OutcomeUnknownError
-from novacron.cli.client_errors import NodeAnswerError as NodeAnswerError
 from novacron.cli.client_errors import NodeDeniedError as NodeDeniedError
-from novacron.cli.client_errors import NodeLacksError as NodeLacksError
 from novacron.cli.client_errors import NodeNotRunningError as NodeNotRunningError
 from novacron.cli.client_errors import NodeRefusedError as NodeRefusedError
+from novacron.cli.client_errors import NodeResponseError as NodeResponseError
 from novacron.cli.client_errors import NodeUnreachableError as NodeUnreachableError
-from novacron.cli.context_file import LOCAL, Context, Contexts, chosen
+from novacron.cli.client_errors import ResourceMissingError as ResourceMissingError
+from novacron.cli.context_file import LOCAL, Context, Contexts, selected_context
 from novacron.cli.endpoint import Endpoint, parse_address, port_of
 from novacron.cli.endpoint import split_address as split_address
 from novacron.data_directory import DataDirectory
@@ -31,22 +31,22 @@ if TYPE_CHECKING:
     import http.client
 
 
-DEADLINE = 10.0
+TIMEOUT_SECONDS = 10.0
 """Per response; a full health check takes up to five seconds."""
 
-CHANGE_DEADLINE = 35.0
+WRITE_TIMEOUT_SECONDS = 35.0
 """Slightly above ``api.request_timeout``: the node may have to contact a peer first."""
 
-UPLOAD_DEADLINE = 300.0
+UPLOAD_TIMEOUT_SECONDS = 300.0
 """Per step of an upload; in the last one the node flushes everything to disk."""
 
 _NO_TOKEN = "the file does not contain a token"
-MAX_ANSWER = 16 * 1024 * 1024
+MAX_RESPONSE_BYTES = 16 * 1024 * 1024
 """The largest legitimate response, a large node's boot report, is far smaller."""
 
-_READING_POSTS = ("/plan", "cluster/backup", "cluster/restore/parts", "node/doctor")
+_READ_ONLY_POSTS = ("/plan", "cluster/backup", "cluster/restore/parts", "node/doctor")
 """Suffixes of the paths at which a POST changes nothing in the cluster."""
-_WHERE_TO_LOOK = (
+_OUTCOME_HINTS = (
     ("/exec", "the command may have run or may still be running: check in the guest"),
     ("transfers", "check with `novacron transfers`"),
     ("cluster/restore", "check with `novacron cluster status`"),
@@ -97,17 +97,30 @@ class NodeClient(Endpoint):
         """The node that calls are forwarded to; empty for the node at the address."""
         self._token = token
 
-    def get(self, path: str, doing: str | None = None, *, deadline: float | None = None) -> Any:
+    def get(
+        self, path: str, action: str | None = None, *, timeout_seconds: float | None = None
+    ) -> Any:
         """Send ``GET /api/v1/<path>`` and return the JSON response; see :meth:`post`.
 
         Raises:
           ApiError: The node is unreachable, rejects the request or sends an invalid response.
         """
-        doing = f"serve {path}" if doing is None else doing
-        return self._call("GET", path, None, doing, DEADLINE if deadline is None else deadline)
+        action = f"serve {path}" if action is None else action
+        return self._call(
+            "GET",
+            path,
+            None,
+            action,
+            TIMEOUT_SECONDS if timeout_seconds is None else timeout_seconds,
+        )
 
     def post(
-        self, path: str, content: Any, doing: str = "", *, deadline: float = CHANGE_DEADLINE
+        self,
+        path: str,
+        content: Any,
+        action: str = "",
+        *,
+        timeout_seconds: float = WRITE_TIMEOUT_SECONDS,
     ) -> Any:
         """Send ``POST /api/v1/<path>`` with the optional body *content*; return the JSON response.
 
@@ -119,20 +132,20 @@ class NodeClient(Endpoint):
           ApiError: As for :meth:`get`.
         """
         body = b"" if content is None else json.dumps(content).encode()
-        return self._call("POST", path, body, doing, deadline)
+        return self._call("POST", path, body, action, timeout_seconds)
 
-    def patch(self, path: str, content: Any, doing: str = "") -> Any:
+    def patch(self, path: str, content: Any, action: str = "") -> Any:
         """Send ``PATCH /api/v1/<path>`` and return the JSON response; see :meth:`post`."""
         body = json.dumps(content).encode()
-        return self._call("PATCH", path, body, doing, CHANGE_DEADLINE)
+        return self._call("PATCH", path, body, action, WRITE_TIMEOUT_SECONDS)
 
     def put(self, path: str, blocks: Iterable[bytes], length: int) -> Any:
         """Upload *length* bytes with ``PUT /api/v1/<path>``; otherwise like :meth:`post`."""
-        return self._call("PUT", path, blocks, "", UPLOAD_DEADLINE, length)
+        return self._call("PUT", path, blocks, "", UPLOAD_TIMEOUT_SECONDS, length)
 
-    def delete(self, path: str, doing: str = "") -> Any:
+    def delete(self, path: str, action: str = "") -> Any:
         """Send ``DELETE /api/v1/<path>`` and return the JSON response; see :meth:`post`."""
-        return self._call("DELETE", path, b"", doing, CHANGE_DEADLINE)
+        return self._call("DELETE", path, b"", action, WRITE_TIMEOUT_SECONDS)
 
     def target(self, path: str) -> str:
         """Return the HTTP request target for the API path *path*."""
@@ -156,26 +169,26 @@ class NodeClient(Endpoint):
         method: str,
         path: str,
         content: bytes | Iterable[bytes] | None,
-        doing: str,
-        deadline: float,
+        action: str,
+        timeout_seconds: float,
         length: int | None = None,
     ) -> Any:
-        changes = method != "GET" and not (method == "POST" and path.endswith(_READING_POSTS))
-        connection = self.connect(deadline)
+        changes = method != "GET" and not (method == "POST" and path.endswith(_READ_ONLY_POSTS))
+        connection = self.connect(timeout_seconds)
         try:
-            status, body = self._request(connection, method, path, content, deadline, length)
-        except _UploadCutError:
+            status, body = self._request(connection, method, path, content, timeout_seconds, length)
+        except _UploadInterruptedError:
             raise
-        except (NodeUnreachableError, NodeAnswerError) as error:
+        except (NodeUnreachableError, NodeResponseError) as error:
             if changes:
-                raise _outcome_unknown(error, path) from error
+                raise _outcome_unknown_error(error, path) from error
             raise
         finally:
             connection.close()
-        answer = _decoded(body)
+        answer = _parse_json(body)
         if status < 400 and answer is not None:
             return answer
-        failure = self.error_of(doing and f"the node refused to {doing}", status, body)
+        failure = self.error_from_response(action and f"the node refused to {action}", status, body)
         problem = answer if isinstance(answer, dict) else {}
         code = str(problem.get("code"))
         if code.endswith(".outcome_unknown"):
@@ -183,12 +196,12 @@ class NodeClient(Endpoint):
         # Earlier releases report this only through the code.
         in_doubt = problem.get("outcome") == "unknown" or code == "api.deadline"
         if changes and (in_doubt or isinstance(failure, GatewayError) or status < 300):
-            raise _outcome_unknown(failure, path)
+            raise _outcome_unknown_error(failure, path)
         raise failure
 
-    def error_of(self, what: str, status: int, body: bytes) -> ApiError:
+    def error_from_response(self, what: str, status: int, body: bytes) -> ApiError:
         """Convert a failed HTTP response to an error; *what* as for :meth:`error_from_problem`."""
-        problem = _decoded(body)
+        problem = _parse_json(body)
         members = problem if isinstance(problem, dict) else {}
         # Gateways may send JSON too. Only a node sets `instance`, and no node returns 504.
         if (
@@ -202,10 +215,10 @@ class NodeClient(Endpoint):
                 remedy="check that the node is running, and read the gateway's log",
             )
         if problem is None:
-            return self.gateway_failure(status)
-        return self.refusal(what, status, members)
+            return self.gateway_error(status)
+        return self.error_from_problem(what, status, members)
 
-    def refusal(self, what: str, status: int, problem: dict[str, Any]) -> ApiError:
+    def error_from_problem(self, what: str, status: int, problem: dict[str, Any]) -> ApiError:
         """Convert an RFC 9457 problem document to an error, which supplies *what* if empty."""
         why = str(problem.get("detail") or problem.get("title") or f"status {status}")
         if not what:
@@ -220,7 +233,7 @@ class NodeClient(Endpoint):
                 key=key,
             )
         if status == 404:
-            return NodeLacksError(
+            return ResourceMissingError(
                 what, why=why, remedy=remedy or "check the node's version", key=key
             )
         if status in (429, 503):
@@ -236,7 +249,7 @@ class NodeClient(Endpoint):
         method: str,
         path: str,
         content: bytes | Iterable[bytes] | None,
-        deadline: float,
+        timeout_seconds: float,
         length: int | None,
     ) -> tuple[int, bytes]:
         import http.client
@@ -256,11 +269,11 @@ class NodeClient(Endpoint):
                 connection.request(method, self.target(path), content, headers)
                 sent = True
             answer = connection.getresponse()
-            body = answer.read(MAX_ANSWER + 1)
-            if len(body) > MAX_ANSWER:
-                raise NodeAnswerError(
+            body = answer.read(MAX_RESPONSE_BYTES + 1)
+            if len(body) > MAX_RESPONSE_BYTES:
+                raise NodeResponseError(
                     f"cannot read the response from {self.address}",
-                    why=f"the response exceeds {MAX_ANSWER} bytes",
+                    why=f"the response exceeds {MAX_RESPONSE_BYTES} bytes",
                     remedy="check that --address points to the REST API of a NovaCron node",
                 )
             if answer.length:
@@ -274,21 +287,21 @@ class NodeClient(Endpoint):
                 remedy="check that the node is running with `novacron status`",
             ) from exc
         except (OSError, http.client.HTTPException) as exc:
-            error = self.failure(exc, deadline)
+            error = self.connection_error(exc, timeout_seconds)
             if length is None or sent:
                 raise error from exc
-            raise _UploadCutError(
+            raise _UploadInterruptedError(
                 "the upload was interrupted; nothing was imported",
                 why=f"{error.what}: {error.why}",
                 remedy="check that the node is running, and upload the file again",
             ) from exc
 
 
-class _UploadCutError(NodeUnreachableError):
+class _UploadInterruptedError(NodeUnreachableError):
     """The node received only part of a file, and discards it."""
 
 
-def _decoded(body: bytes) -> Any:
+def _parse_json(body: bytes) -> Any:
     """Parse *body* as JSON; return None if it is invalid."""
     try:
         return json.loads(body)
@@ -296,11 +309,11 @@ def _decoded(body: bytes) -> Any:
         return None
 
 
-def _outcome_unknown(cause: ApiError, path: str) -> OutcomeUnknownError:
-    look = next(
+def _outcome_unknown_error(cause: ApiError, path: str) -> OutcomeUnknownError:
+    hint = next(
         (
             advice
-            for part, advice in _WHERE_TO_LOOK
+            for part, advice in _OUTCOME_HINTS
             if (path.endswith(part) if part.startswith("/") else path.startswith(part))
         ),
         "check with `novacron task list --all` and `novacron events`",
@@ -308,7 +321,7 @@ def _outcome_unknown(cause: ApiError, path: str) -> OutcomeUnknownError:
     return OutcomeUnknownError(
         "the outcome is unknown: the node may have carried out the request",
         why=f"{cause.what}: {cause.why}",
-        remedy=f"{look} before retrying",
+        remedy=f"{hint} before retrying",
         key=cause.key,
     )
 
@@ -322,7 +335,7 @@ def client_for(args: argparse.Namespace) -> NodeClient:
       ContextError: the context is unknown.
     """
     # Resolve once, so that a concurrent `context use` cannot redirect a running command.
-    args.context = chosen(args)
+    args.context = selected_context(args)
     if args.context == LOCAL:
         client = _local_client(args)
     else:
@@ -337,7 +350,7 @@ def context_client(context: Context) -> NodeClient:
     """Return a client for a saved context; it never uses the local node's token or CA."""
     url = parse_address(context.address)
     tls = url.scheme == "https" if url.scheme else not is_loopback(url.host)
-    token = token_in(Path(context.token_file).expanduser(), named=True)
+    token = read_token(Path(context.token_file).expanduser(), required=True)
     ca_file = Path(context.ca_file).expanduser() if context.ca_file else None
     client = NodeClient(join_address(url.host, port_of(url)), token, ca_file, tls=tls)
     client.prefix, client.proxy = url.path, context.proxy
@@ -355,8 +368,8 @@ def _local_client(args: argparse.Namespace) -> NodeClient:
     expected = {"on": True, "off": False, "auto": not is_loopback(url.host)}[access.tls]
     tls = url.scheme == "https" if url.scheme else expected
     # No certificate names a wildcard address; all name loopback.
-    address = join_address(url.host if args.address else dialable(url.host), port_of(url))
-    token = token_in(Path(args.token_file), named=True) if args.token_file else access.token
+    address = join_address(url.host if args.address else connectable_host(url.host), port_of(url))
+    token = read_token(Path(args.token_file), required=True) if args.token_file else access.token
     client = NodeClient(address, token, Path(args.ca_file or access.ca_file), tls=tls)
     client.ca_pem = "" if args.ca_file else access.ca_pem
     client.prefix = url.path
@@ -393,7 +406,7 @@ def running_address(data: DataDirectory) -> str:
             why=f"{path} contains no address",
             remedy="wait until the node is READY, or use --address",
         ) from exc
-    if not _runs(pid, path):
+    if not _is_node_process(pid, path):
         raise NodeNotRunningError(
             "no node is running",
             why=f"{path} is stale: process {pid} has exited",
@@ -402,13 +415,13 @@ def running_address(data: DataDirectory) -> str:
     return str(address)
 
 
-def _runs(pid: int, path: Path) -> bool:
+def _is_node_process(pid: int, path: Path) -> bool:
     """Return whether process *pid* exists and could have written *path*.
 
     Pids are reused: another user's process that gets the pid and listens on the node's port must
     not receive the administrator's token.
     """
-    writer = _owner(path)
+    writer = _owner_uid(path)
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
@@ -418,28 +431,30 @@ def _runs(pid: int, path: Path) -> bool:
             return False  # We could signal a process of our own.
     # None: hidden from this user (hidepid of proc(5)), who cannot read the token either. Root: the
     # kernel shows protected processes as root's, and root can read the token anyway.
-    return _owner(Path(f"/proc/{pid}")) in (writer, 0, None)
+    return _owner_uid(Path(f"/proc/{pid}")) in (writer, 0, None)
 
 
-def _owner(path: Path) -> int | None:
+def _owner_uid(path: Path) -> int | None:
     try:
         return os.stat(path).st_uid
     except OSError:
         return None
 
 
-def token_in(path: Path, *, named: bool) -> str | None:
+def read_token(path: Path, *, required: bool) -> str | None:
     """Read the API token from *path*; return None if there is none and it is not *required*.
 
     Raises:
       NodeDeniedError: the file cannot be read.
     """
     try:
-        with rights.reading(path):
+        with rights.as_reader(path):
             token = decode(path.read_bytes()).strip()
-        why = "the file is empty" if named and not token else "" if token.isascii() else _NO_TOKEN
+        why = (
+            "the file is empty" if required and not token else "" if token.isascii() else _NO_TOKEN
+        )
     except (FileNotFoundError, PermissionError, IsADirectoryError) as exc:
-        if not named:
+        if not required:
             return None
         why = exc.strerror or "the file is unreadable"
     except (OSError, UnicodeDecodeError):

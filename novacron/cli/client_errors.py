@@ -45,7 +45,7 @@ class NodeDeniedError(ApiError, DeniedError):
     code = "cli.denied"
 
 
-class NodeAnswerError(ApiError, RemoteProtocolError):
+class NodeResponseError(ApiError, RemoteProtocolError):
     """The node sent an invalid response."""
 
     code = "cli.answer"
@@ -57,7 +57,7 @@ class NodeRefusedError(ApiError, InvalidError):
     code = "cli.refused"
 
 
-class NodeLacksError(ApiError, NotFoundError):
+class ResourceMissingError(ApiError, NotFoundError):
     """The requested resource does not exist on the node."""
 
     code = "cli.not_found"

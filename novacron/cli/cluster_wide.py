@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlencode
 
-from novacron.cli.client import NodeClient, NodeLacksError
+from novacron.cli.client import NodeClient, ResourceMissingError
 from novacron.cli.output.tables import cell
 
 TIMEOUT_SECONDS = 20.0
@@ -34,11 +34,13 @@ def read_cluster(client: NodeClient, subject: str, query: Mapping[str, Any]) -> 
     given = {name: value for name, value in asked.items() if value not in (None, "")}
     node, client.node = client.node, ""
     try:
-        return client.get(f"cluster/{subject}?{urlencode(given)}", "", deadline=TIMEOUT_SECONDS)
-    except NodeLacksError as exc:
+        return client.get(
+            f"cluster/{subject}?{urlencode(given)}", "", timeout_seconds=TIMEOUT_SECONDS
+        )
+    except ResourceMissingError as exc:
         if not exc.what.startswith("there is nothing at"):
             raise
-        raise NodeLacksError(
+        raise ResourceMissingError(
             f"the node at {client.address} cannot show the {subject} of other nodes",
             why="the node runs an older release",
             remedy="upgrade the node, or connect to an upgraded node with --address",
@@ -59,7 +61,7 @@ def missing_notes(answer: Mapping[str, Any], rows: str) -> list[str]:
     ]
 
 
-def warn_of_missing(answer: Mapping[str, Any], rows: str) -> None:
+def warn_missing_nodes(answer: Mapping[str, Any], rows: str) -> None:
     """Warn on standard error about the nodes that are missing from a response.
 
     Not for commands that ``--watch`` redraws: those print the notes below their table.

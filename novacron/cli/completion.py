@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 
 SHELLS = ("bash", "zsh", "fish")
 
-_DEADLINE = 0.7
+_TIMEOUT_SECONDS = 0.7
 """Short, because the user is waiting at the prompt."""
 
 _FILES = frozenset(("FILE", "DIR", "PATH"))
 """Metavars of the arguments that take a local file."""
 
 _VMS, _IMAGES, _NODES = ("vms", "name"), ("images", "name"), ("nodes", "name")
-_NAMED = {
+_NAME_SOURCES = {
     "novacron vm NAME": _VMS,
     "novacron events NAME": _VMS,
     "novacron events NODE": _NODES,
@@ -46,7 +46,7 @@ _NAMED = {
 }
 """Maps a command and metavar to the API path and field that list its values."""
 
-_NEW = frozenset(("novacron vm create", "novacron vm import"))
+_CREATE_COMMANDS = frozenset(("novacron vm create", "novacron vm import"))
 """Commands whose NAME must be new, and so is not completed."""
 
 
@@ -91,7 +91,7 @@ def complete() -> None:
     argcomplete.autocomplete(
         parser_for(typed),
         always_complete_options=False,
-        default_completer=cast("BaseCompleter", partial(_values, typed)),
+        default_completer=cast("BaseCompleter", partial(_complete_argument, typed)),
     )
 
 
@@ -110,7 +110,7 @@ def parser_for(typed: list[str]) -> argparse.ArgumentParser:
     return build_parser(typed)
 
 
-def _values(
+def _complete_argument(
     typed: list[str],
     *,
     prefix: str,
@@ -134,17 +134,17 @@ def _values(
             from novacron.config.keys import all_keys
 
             found += [key.name for key in all_keys().values()]
-        elif parser.prog not in _NEW or kind != "NAME":
-            place = _NAMED.get(" ".join([*parser.prog.split()[:2], kind]))
+        elif parser.prog not in _CREATE_COMMANDS or kind != "NAME":
+            place = _NAME_SOURCES.get(" ".join([*parser.prog.split()[:2], kind]))
             if place is not None:
-                names = known_names(typed, *place)
+                names = fetch_names(typed, *place)
                 found += [f"{name}:" for name in names] if kind == "NODE:PATH" else names
     return found
 
 
-def known_names(typed: list[str], path: str, member: str) -> list[str]:
+def fetch_names(typed: list[str], path: str, member: str) -> list[str]:
     """Fetch completion candidates from the node; return none on error."""
-    from novacron.cli.client import NodeLacksError, add_node_options, client_for
+    from novacron.cli.client import ResourceMissingError, add_node_options, client_for
     from novacron.config.options import add_configuration_options
     from novacron.errors import NovaCronError
 
@@ -156,14 +156,14 @@ def known_names(typed: list[str], path: str, member: str) -> list[str]:
         answer: Any
         if path == "vms":
             # Include other nodes' VMs from the cache, so as not to wait for an unreachable node.
-            with suppress(NodeLacksError):
-                answer = client.get("cluster/vms?fresh=false", deadline=_DEADLINE)
+            with suppress(ResourceMissingError):
+                answer = client.get("cluster/vms?fresh=false", timeout_seconds=_TIMEOUT_SECONDS)
                 return [str(one[member]) for one in answer["vms"] + answer["elsewhere"]]
         if path == "images" and not client.node:
             with suppress(NovaCronError):
-                answer = client.get("cluster/images", deadline=_DEADLINE)
+                answer = client.get("cluster/images", timeout_seconds=_TIMEOUT_SECONDS)
                 return [str(one["reference"]) for one in answer["images"]]
-        answer = client.get(path, deadline=_DEADLINE)
+        answer = client.get(path, timeout_seconds=_TIMEOUT_SECONDS)
         return [str(one[member]) for one in answer[path]]
     except (NovaCronError, argparse.ArgumentError, OSError, ValueError, KeyError, TypeError):
         return []

@@ -10,7 +10,14 @@ import sys
 from novacron import proxies
 from novacron.cli.actions import add_group, add_node_action
 from novacron.cli.client import context_client
-from novacron.cli.context_file import LOCAL, VARIABLE, Context, ContextError, Contexts, unless_named
+from novacron.cli.context_file import (
+    LOCAL,
+    VARIABLE,
+    Context,
+    ContextError,
+    Contexts,
+    default_context,
+)
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
 
@@ -48,24 +55,24 @@ def register(subparsers: Subparsers) -> None:
             ),
         ],
     )
-    adding.add_argument("name", type=_name, metavar="NAME", help="context name")
+    adding.add_argument("name", type=_parse_name, metavar="NAME", help="context name")
     adding.add_argument(
         "address",
         metavar="HOST:PORT",
         help="REST API address of a cluster node (default port 7400), or a URL",
     )
     adding.add_argument(
-        "--token-file", required=True, type=_file, metavar="FILE", help="API token file"
+        "--token-file", required=True, type=_parse_file, metavar="FILE", help="API token file"
     )
     adding.add_argument(
         "--ca-file",
-        type=_file,
+        type=_parse_file,
         metavar="FILE",
         help="the cluster's pki/ca.pem (default: the system's CAs)",
     )
     adding.add_argument(
         "--proxy",
-        type=_proxy,
+        type=_parse_proxy,
         metavar="URL|env",
         help="HTTP proxy to tunnel through, or env to use https_proxy, http_proxy or all_proxy as curl does; no_proxy applies to both (default: none)",
     )
@@ -91,7 +98,7 @@ def register(subparsers: Subparsers) -> None:
         parser.add_argument("name", metavar="CONTEXT", help="context name")
 
 
-def _name(text: str) -> str:
+def _parse_name(text: str) -> str:
     if text == LOCAL or not re.fullmatch(r"\w[\w.-]{0,62}", text):
         raise argparse.ArgumentTypeError(
             "use up to 63 letters, digits, -, _ and dots; the name local is reserved"
@@ -99,14 +106,14 @@ def _name(text: str) -> str:
     return text
 
 
-def _file(text: str) -> str:
+def _parse_file(text: str) -> str:
     path = os.path.abspath(os.path.expanduser(text))
     if not os.path.isfile(path):
         raise argparse.ArgumentTypeError(f"{path} is not a regular file")
     return path
 
 
-def _proxy(text: str) -> str:
+def _parse_proxy(text: str) -> str:
     if text.strip().lower() == proxies.FROM_ENVIRONMENT:
         return proxies.FROM_ENVIRONMENT
     try:
@@ -117,7 +124,7 @@ def _proxy(text: str) -> str:
     return text.strip()
 
 
-def _shown_proxy(setting: str) -> str:
+def _redact_proxy(setting: str) -> str:
     """Return the proxy setting without its credentials."""
     if setting in ("", proxies.FROM_ENVIRONMENT):
         return setting
@@ -128,16 +135,21 @@ def _shown_proxy(setting: str) -> str:
 
 
 def list_contexts(args: argparse.Namespace) -> int:
-    current = unless_named()
+    current = default_context()
     known = {LOCAL: Context("", ""), **Contexts().known}
     rows = [
-        {"name": name, "in_use": name == current, **one._asdict(), "proxy": _shown_proxy(one.proxy)}
+        {
+            "name": name,
+            "in_use": name == current,
+            **one._asdict(),
+            "proxy": _redact_proxy(one.proxy),
+        }
         for name, one in known.items()
     ]
     if args.json:
         print(as_json({"contexts": rows}))
     else:
-        print(table(list(rows[0]), [list(row.values()) for row in rows], least=("ca_file",)))
+        print(table(list(rows[0]), [list(row.values()) for row in rows], optional=("ca_file",)))
     return 0
 
 
@@ -164,7 +176,7 @@ def use_context(args: argparse.Namespace) -> int:
     contexts.current = args.name
     contexts.save()
     print(f"commands now connect to {cell(where)}")
-    if (other := unless_named()) != args.name:
+    if (other := default_context()) != args.name:
         print(
             f"novacron: a NOVACRON_ variable in this shell still selects {other}", file=sys.stderr
         )

@@ -95,17 +95,17 @@ class Contexts:
             ) from exc
 
 
-def chosen(args: argparse.Namespace) -> str:
+def selected_context(args: argparse.Namespace) -> str:
     """Return the name of a command's context: from options, else variables, else the file."""
     if named := getattr(args, "context", None):
         return str(named)
     directory = any(one.key == "system.data_dir" for one in overrides_from(args))
     if directory or args.config or getattr(args, "address", None):
         return LOCAL
-    return unless_named()
+    return default_context()
 
 
-def unless_named() -> str:
+def default_context() -> str:
     """Return the name of the context to use when no option selects a node."""
     if named := os.environ.get(VARIABLE):
         return named
@@ -125,7 +125,7 @@ def check_local(args: argparse.Namespace) -> None:
             + (", or add --cluster" if hasattr(args, "cluster") else ""),
         )
     with suppress(ContextError):
-        if (name := chosen(args)) != LOCAL:
+        if (name := selected_context(args)) != LOCAL:
             print(
                 f"novacron: this command applies to the local host, not to context {name}",
                 file=sys.stderr,

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 from novacron import address as addresses
 from novacron import rights, urls
 from novacron.cli.client_errors import (
-    NodeAnswerError,
     NodeRefusedError,
+    NodeResponseError,
     NodeUnreachableError,
     ProxyRefusedError,
 )
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 DEFAULT_PORT = 7400
 """The default of ``api.port``, used for an address without scheme and port."""
 
-_CONNECT_SECONDS = 10.0
+_CONNECT_TIMEOUT_SECONDS = 10.0
 """For WebSocket connections and for the probe of a certificate's dates."""
 _NAME_MISMATCH = (62, 64)
 """OpenSSL's verification codes for a host name or IP address mismatch."""
@@ -87,7 +87,7 @@ class Endpoint:
     def host_header(self) -> str:
         return urls.host_header(*split_address(self.address), self.scheme)
 
-    def connect(self, deadline: float) -> http.client.HTTPConnection:
+    def connect(self, timeout_seconds: float) -> http.client.HTTPConnection:
         """Open an HTTP connection to the node, including the TLS handshake.
 
         Raises:
@@ -95,9 +95,9 @@ class Endpoint:
         """
         context = self.tls_context()
         try:
-            return self._connect(context, deadline)
+            return self._connect(context, timeout_seconds)
         except (OSError, UnicodeError) as exc:
-            raise self._not_connected(exc, context, deadline) from exc
+            raise self._connect_error(exc, context, timeout_seconds) from exc
 
     async def connect_stream(self) -> trio.SocketStream | trio.SSLStream[trio.SocketStream]:
         """Open a Trio stream to the node for a WebSocket; the caller times out the handshake."""
@@ -109,7 +109,12 @@ class Endpoint:
         context = self.tls_context()
         try:
             connected = await trio.to_thread.run_sync(
-                outbound.dial, host, port, self._proxy(), _CONNECT_SECONDS, abandon_on_cancel=True
+                outbound.dial,
+                host,
+                port,
+                self._proxy(),
+                _CONNECT_TIMEOUT_SECONDS,
+                abandon_on_cancel=True,
             )
             stream = trio.SocketStream(trio.socket.from_stdlib_socket(connected))
             if context is None:
@@ -128,16 +133,16 @@ class Endpoint:
         except (OSError, UnicodeError) as exc:
             cause = exc
         raise await trio.to_thread.run_sync(
-            self._not_connected, cause, context, _CONNECT_SECONDS, abandon_on_cancel=True
+            self._connect_error, cause, context, _CONNECT_TIMEOUT_SECONDS, abandon_on_cancel=True
         ) from cause
 
-    def failure(self, exc: BaseException, deadline: float) -> ApiError:
+    def connection_error(self, exc: BaseException, timeout_seconds: float) -> ApiError:
         """Convert an exception from an open connection to an ApiError."""
         import http.client
 
         if isinstance(exc, http.client.RemoteDisconnected):
             return NodeUnreachableError(
-                f"the node at {self._route()} closed the connection",
+                f"the node at {self._describe_route()} closed the connection",
                 why="no response was sent" + ("" if self.tls else "; the node may require TLS"),
                 remedy="check the node's log"
                 if self.tls
@@ -146,23 +151,23 @@ class Endpoint:
             )
         if isinstance(exc, TimeoutError):
             return NodeUnreachableError(
-                f"the node at {self._route()} is not responding",
-                why=f"timed out after {deadline:g} s",
+                f"the node at {self._describe_route()} is not responding",
+                why=f"timed out after {timeout_seconds:g} s",
                 remedy="check the node's log, or connect to another node with `--address`",
             )
         if isinstance(exc, http.client.HTTPException):
-            return NodeAnswerError(
-                f"invalid response from {self._route()}",
+            return NodeResponseError(
+                f"invalid response from {self._describe_route()}",
                 why=f"the response is not HTTP ({type(exc).__name__})",
                 remedy="check that --address points to a NovaCron node's REST API, and whether that uses TLS",
             )
         return NodeUnreachableError(
-            f"lost the connection to the node at {self._route()}",
+            f"lost the connection to the node at {self._describe_route()}",
             why=getattr(exc, "strerror", "") or str(exc),
             remedy="check that the node is running, and read its log",
         )
 
-    def gateway_failure(self, status: int) -> ApiError:
+    def gateway_error(self, status: int) -> ApiError:
         """Return the error for a non-JSON response, which cannot have come from a node."""
         from novacron.outbound import status_text
 
@@ -181,7 +186,7 @@ class Endpoint:
             remedy = "raise the gateway's limit for request bodies (nginx: client_max_body_size)"
         elif status >= 429:
             remedy = "see the gateway's log"
-        return NodeAnswerError(
+        return NodeResponseError(
             f"a gateway or another web server at {self.url} responded instead of the node",
             why=f"status {status_text(status)}, and the body is not JSON",
             remedy=remedy,
@@ -200,19 +205,21 @@ class Endpoint:
 
         return proxies.select(self.proxy, self.scheme, split_address(self.address)[0])
 
-    def _route(self) -> str:
+    def _describe_route(self) -> str:
         proxy = self._proxy()
         return f"{self.address} behind {proxy}" if proxy else self.address
 
     def _connect(
-        self, context: ssl.SSLContext | None, deadline: float
+        self, context: ssl.SSLContext | None, timeout_seconds: float
     ) -> http.client.HTTPConnection:
         from novacron import outbound
 
-        return outbound.connect(*split_address(self.address), context, self._proxy(), deadline)
+        return outbound.connect(
+            *split_address(self.address), context, self._proxy(), timeout_seconds
+        )
 
-    def _not_connected(
-        self, exc: BaseException, context: ssl.SSLContext | None, deadline: float
+    def _connect_error(
+        self, exc: BaseException, context: ssl.SSLContext | None, timeout_seconds: float
     ) -> ApiError:
         """Convert a failure to connect to an ApiError; may reconnect to diagnose it."""
         import socket
@@ -224,12 +231,14 @@ class Endpoint:
             kind = ProxyRefusedError if exc.permanent else NodeUnreachableError
             return kind(f"cannot reach the node at {self.address}", why=str(exc), remedy=exc.remedy)
         if isinstance(exc, ssl.SSLError) and context is not None:
-            why, remedy = self._tls_fault(exc, context)
+            why, remedy = self._diagnose_tls(exc, context)
             return NodeUnreachableError(
-                f"cannot establish a TLS connection to {self._route()}", why=why, remedy=remedy
+                f"cannot establish a TLS connection to {self._describe_route()}",
+                why=why,
+                remedy=remedy,
             )
         host = split_address(self.address)[0]
-        why = outbound.reason(exc, host, deadline)
+        why = outbound.reason(exc, host, timeout_seconds)
         remedy = "check that the node is running, or give its REST address with --address"
         if isinstance(exc, socket.gaierror | UnicodeError):
             remedy = "check the host name, and this host's DNS settings"
@@ -239,10 +248,10 @@ class Endpoint:
         elif self.proxy and not self._proxy() and (note := proxies.bypass_note(self.scheme, host)):
             why += f"; {note}"
         return NodeUnreachableError(
-            f"cannot reach the node at {self._route()}", why=why, remedy=remedy
+            f"cannot reach the node at {self._describe_route()}", why=why, remedy=remedy
         )
 
-    def _tls_fault(self, exc: ssl.SSLError, context: ssl.SSLContext) -> tuple[str, str]:
+    def _diagnose_tls(self, exc: ssl.SSLError, context: ssl.SSLContext) -> tuple[str, str]:
         """Return the cause and remedy of a failed TLS handshake."""
         from novacron import outbound
 
@@ -250,7 +259,9 @@ class Endpoint:
             from novacron.cli.certificate_dates import COMPARE_CLOCKS, diagnose
 
             found = diagnose(
-                context, lambda: self._connect(context, _CONNECT_SECONDS), f"{self.prefix}/livez"
+                context,
+                lambda: self._connect(context, _CONNECT_TIMEOUT_SECONDS),
+                f"{self.prefix}/livez",
             )
             return found or (outbound.reason(exc, self.address, 0), COMPARE_CLOCKS)
         if message := getattr(exc, "verify_message", ""):
@@ -283,7 +294,7 @@ class Endpoint:
             if self.ca_pem or self.ca_file is None:
                 context = ssl.create_default_context(cadata=self.ca_pem or None)
             else:
-                with rights.reading(self.ca_file):
+                with rights.as_reader(self.ca_file):
                     context = ssl.create_default_context(cafile=self.ca_file)
         except (OSError, ssl.SSLError) as exc:
             raise NodeUnreachableError(

@@ -22,107 +22,109 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-POLL = 0.25
+POLL_INTERVAL_SECONDS = 0.25
 """Smooth enough for a progress bar, and a tenth of what api.rate_limit allows."""
 
-PATIENCE = 120.0
+RECONNECT_TIMEOUT_SECONDS = 120.0
 """A boot takes at most ``boot.deadlines.total`` (30 s), and systemd waits before a restart."""
 
-RETRY = 0.5
+RETRY_INTERVAL_SECONDS = 0.5
 
 
-class Follower:
+class RetryingClient:
     """A node client that retries while the node is unreachable. For reads only.
 
     Args:
       notify: Called with a message when the node becomes unreachable and when it returns.
     """
 
-    def __init__(self, args: argparse.Namespace, say: Callable[[str], None]) -> None:
+    def __init__(self, args: argparse.Namespace, notify: Callable[[str], None]) -> None:
         self._args = args
-        self.say = say
+        self.notify = notify
         self.client: NodeClient = client_for(args)
 
-    def get(self, path: str, doing: str | None = None) -> Any:
+    def get(self, path: str, action: str | None = None) -> Any:
         """Send ``GET`` and return the response, waiting for the node if it is restarting.
 
         Raises:
           ApiError: The node rejected the request, or :data:`RECONNECT_TIMEOUT_SECONDS` passed.
         """
-        return self.patiently(lambda: self.client.get(path, doing))
+        return self.retry(lambda: self.client.get(path, action))
 
-    def first(self, ask: Callable[[], T]) -> T:
+    def first_call(self, call: Callable[[], T]) -> T:
         """Make a command's first call: wait out a gateway error, but fail fast on a bad address."""
         try:
-            return ask()
+            return call()
         except GatewayError as error:
-            return self._wait(ask, error)
+            return self._retry_until_reachable(call, error)
 
-    def patiently(self, ask: Callable[[], T]) -> T:
+    def retry(self, call: Callable[[], T]) -> T:
         """Repeat *call* until the node responds. Raises as :meth:`get` does."""
         try:
-            return ask()
+            return call()
         except (NodeUnreachableError, NodeNotRunningError) as error:
-            return self._wait(ask, error)
+            return self._retry_until_reachable(call, error)
 
-    def reopening(self, session: Callable[[], T], most_cuts: float) -> T:
+    def retry_stream(self, session: Callable[[], T], max_reconnects: float) -> T:
         """Run the streaming *session*, restarting it after up to *max_reconnects* disconnects.
 
         Raises:
           ApiError: As for :meth:`get`, or the stream failed for another reason.
         """
-        from novacron.cli.streams import StreamCutError
+        from novacron.cli.streams import StreamDisconnectedError
 
         cuts, deadline = 0, None
         while True:
             try:
                 return session()
-            except StreamCutError as error:
+            except StreamDisconnectedError as error:
                 cuts += 1
-                if cuts > most_cuts:
+                if cuts > max_reconnects:
                     raise
-                deadline = self._announce(error)
+                deadline = self._announce_wait(error)
             except NodeUnreachableError as error:
                 if deadline is None and isinstance(error, GatewayError):
-                    deadline = self._announce(error)
+                    deadline = self._announce_wait(error)
                 elif deadline is None or time.monotonic() > deadline:
                     raise
-            time.sleep(RETRY)
+            time.sleep(RETRY_INTERVAL_SECONDS)
             with suppress(NodeNotRunningError):
                 self.client = client_for(self._args)
 
-    def _announce(self, error: ApiError) -> float:
+    def _announce_wait(self, error: ApiError) -> float:
         """Tell the user that the node is being waited for, and return the deadline."""
-        self.say(f"{error.what}: {error.why}; waiting up to {PATIENCE:g} s for the node")
-        return time.monotonic() + PATIENCE
+        self.notify(
+            f"{error.what}: {error.why}; waiting up to {RECONNECT_TIMEOUT_SECONDS:g} s for the node"
+        )
+        return time.monotonic() + RECONNECT_TIMEOUT_SECONDS
 
-    def _wait(self, ask: Callable[[], T], error: ApiError) -> T:
-        deadline = self._announce(error)
+    def _retry_until_reachable(self, call: Callable[[], T], error: ApiError) -> T:
+        deadline = self._announce_wait(error)
         while True:
-            time.sleep(RETRY)
+            time.sleep(RETRY_INTERVAL_SECONDS)
             try:
                 # A node that picks a free port has a new address after a restart.
                 self.client = client_for(self._args)
-                answer = ask()
+                answer = call()
             except (NodeUnreachableError, NodeNotRunningError):
                 if time.monotonic() > deadline:
                     raise
             else:
-                self.say("reconnected to the node")
+                self.notify("reconnected to the node")
                 return answer
 
-    def views(self, ids: Sequence[str]) -> list[View]:
+    def get_transfers(self, ids: Sequence[str]) -> list[View]:
         """Fetch the transfers *ids*, or all active transfers if *ids* is empty."""
         if not ids:
             return list(self.get("transfers?state=active")["transfers"])
         return [self.get(f"transfers/{id}") for id in ids]
 
 
-def follow(
-    follower: Follower,
+def follow_transfers(
+    follower: RetryingClient,
     ids: Sequence[str],
     screen: Screen,
-    each: Callable[[View], None] = lambda view: None,
+    on_change: Callable[[View], None] = lambda view: None,
 ) -> list[View]:
     """Show the progress of the transfers *ids* until all end; return their final states.
 
@@ -133,21 +135,21 @@ def follow(
     """
     last: dict[str, View] = {}
     while True:
-        views = follower.views(ids)
+        views = follower.get_transfers(ids)
         if not ids:
             # Transfers that left the active list have ended: fetch their final state.
             here = {view["id"] for view in views}
-            gone = [id for id, view in last.items() if id not in here and not _ended(view)]
-            views += follower.views(gone) if gone else []
+            gone = [id for id, view in last.items() if id not in here and not _has_ended(view)]
+            views += follower.get_transfers(gone) if gone else []
         for view in views:
             if last.get(view["id"]) != view:
                 last[view["id"]] = view
-                each(view)
-        screen.show([view for view in last.values() if ids or not _ended(view)])
-        if all(_ended(view) for view in last.values()):
+                on_change(view)
+        screen.show([view for view in last.values() if ids or not _has_ended(view)])
+        if all(_has_ended(view) for view in last.values()):
             return list(last.values())
-        time.sleep(POLL)
+        time.sleep(POLL_INTERVAL_SECONDS)
 
 
-def _ended(view: View) -> bool:
+def _has_ended(view: View) -> bool:
     return view["state"] in ENDED

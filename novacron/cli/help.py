@@ -26,13 +26,13 @@ def register(subparsers: Subparsers) -> None:
     add_node_action(
         subparsers,
         "proto",
-        print_file,
+        print_proto,
         "Print the gRPC .proto file",
         "Print the .proto file of this release's gRPC API. No running node is needed.",
         [("novacron proto > novacron.proto", "for protoc")],
     )
 
 
-def print_file(args: argparse.Namespace) -> int:
+def print_proto(args: argparse.Namespace) -> int:
     print((Path(__file__).parents[1] / "api/grpc/novacron.proto").read_text("utf-8"), end="")
     return 0

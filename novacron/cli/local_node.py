@@ -11,9 +11,9 @@ from typing import Any
 
 from novacron import installation, rights
 from novacron.cli.admin.dispatch import needs_service
-from novacron.cli.client import NodeDeniedError, NodeNotRunningError, running_address, token_in
+from novacron.cli.client import NodeDeniedError, NodeNotRunningError, read_token, running_address
 from novacron.config import data_directory_for
-from novacron.config.options import find_data_directory, load_beside_node, overrides_from
+from novacron.config.options import find_data_directory, load_for_command, overrides_from
 from novacron.errors import NovaCronError
 from novacron.record import Record
 
@@ -45,20 +45,20 @@ def local_access(args: argparse.Namespace) -> Access:
 
         # A caller with their own address and token needs no admin service.
         if channel.is_administrator() or not (args.address and args.token_file):
-            return _from_service(args)
-    return _read(args)
+            return _access_from_service(args)
+    return _read_access(args)
 
 
 def describe_access(args: argparse.Namespace) -> dict[str, Any]:
     """Return the admin service's response to a request for the node's credentials."""
     try:
-        return {"access": _read(args)._asdict()}
+        return {"access": _read_access(args)._asdict()}
     except NovaCronError as error:
-        told = {name: getattr(error, name) for name in ("what", "why", "remedy", "key")}
-        return {"error": told, "not_running": isinstance(error, NodeNotRunningError)}
+        fields = {name: getattr(error, name) for name in ("what", "why", "remedy", "key")}
+        return {"error": fields, "not_running": isinstance(error, NodeNotRunningError)}
 
 
-def _from_service(args: argparse.Namespace) -> Access:
+def _access_from_service(args: argparse.Namespace) -> Access:
     from novacron.cli.admin import channel
 
     options = {
@@ -67,19 +67,21 @@ def _from_service(args: argparse.Namespace) -> Access:
         "address": args.address,
         "token_file": args.token_file,
     }
-    response = channel.request({"options": options})
+    response = channel.send_request({"options": options})
     if "error" in response:
         kind = NodeNotRunningError if response["not_running"] else NodeDeniedError
         raise kind(**response["error"])
     return Access._read(response["access"])
 
 
-def _read(args: argparse.Namespace) -> Access:
+def _read_access(args: argparse.Namespace) -> Access:
     with rights.as_node():
-        settings = load_beside_node(args).settings
+        settings = load_for_command(args).settings
         data = data_directory_for(settings)
         address = "" if args.address else running_address(data)
-        token = None if args.token_file else token_in(data.secrets / "admin.token", named=False)
+        token = (
+            None if args.token_file else read_token(data.secrets / "admin.token", required=False)
+        )
         ca_file = Path(settings.security.ca_certificate or data.pki / "ca.pem")
         ca_pem = ""
         with suppress(OSError):

@@ -10,47 +10,47 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from novacron.cli.parser import build_parser
-from novacron.cli.reference import pages, shown_actions, synopsis, words
+from novacron.cli.reference import format_argument, shown_actions, synopsis, walk_parsers
 
-_SHARED = ("configuration", "node")
+_SHARED_GROUPS = ("configuration", "node")
 """Option groups that most commands have; they are documented once."""
 
-_NODE = "novacron boot"
+_BOOT_COMMAND = "novacron boot"
 
 
-def _text(text: str) -> str:
+def _escape_troff(text: str) -> str:
     escaped = " ".join(text.split()).replace("\\", r"\e").replace("-", r"\-").replace("`", r"\(ga")
     # troff treats a line that starts with . or ' as a request.
     return rf"\&{escaped}" if escaped[:1] in (".", "'") else escaped
 
 
-def _entries(rows: Iterable[tuple[str, str]], indent: int | None = None) -> Iterator[str]:
+def _troff_entries(rows: Iterable[tuple[str, str]], indent: int | None = None) -> Iterator[str]:
     for name, meaning in rows:
         yield ".TP" if indent is None else f".TP {indent}"
         # Allow line breaks after each comma in a long list of choices.
-        yield rf"\fB{_text(name)}\fR".replace(",", r",\:")
-        yield _text(meaning) or r"\&"
+        yield rf"\fB{_escape_troff(name)}\fR".replace(",", r",\:")
+        yield _escape_troff(meaning) or r"\&"
 
 
-def _options(
+def _option_rows(
     parser: argparse.ArgumentParser, actions: Iterable[argparse.Action]
 ) -> Iterator[tuple[str, str]]:
     formatter = parser._get_formatter()
     for action in actions:
-        yield words(action), formatter._expand_help(action) if action.help else ""
+        yield format_argument(action), formatter._expand_help(action) if action.help else ""
 
 
-def _shared(parser: argparse.ArgumentParser) -> dict[str, list[argparse.Action]]:
+def _shared_options(parser: argparse.ArgumentParser) -> dict[str, list[argparse.Action]]:
     return {
         str(group.title): [
             each for each in group._group_actions if "--json" not in each.option_strings
         ]
         for group in parser._action_groups
-        if group.title in _SHARED
+        if group.title in _SHARED_GROUPS
     }
 
 
-def _blocks(epilog: str) -> Iterator[tuple[str, list[tuple[str, str]]]]:
+def _parse_epilog(epilog: str) -> Iterator[tuple[str, list[tuple[str, str]]]]:
     """Split the output of :func:`novacron.cli.manual.manual` into titles and entries."""
     for block in epilog.split("\n\n"):
         title, *rows = block.splitlines() or [""]
@@ -63,41 +63,45 @@ def _blocks(epilog: str) -> Iterator[tuple[str, list[tuple[str, str]]]]:
         yield title.rstrip(":"), [(name.strip(), meaning.strip()) for name, meaning in found]
 
 
-def _command(parser: argparse.ArgumentParser, shared: Iterable[str]) -> Iterator[str]:
-    yield f".SS {_text(parser.prog)}"
-    yield rf"\fB{_text(synopsis(parser))}\fR"
+def _command_section(parser: argparse.ArgumentParser, shared: Iterable[str]) -> Iterator[str]:
+    yield f".SS {_escape_troff(parser.prog)}"
+    yield rf"\fB{_escape_troff(synopsis(parser))}\fR"
     if parser.description:
         yield ".PP"
-        yield _text(parser.description)
-    told = [action for actions in _shared(parser).values() for action in actions]
+        yield _escape_troff(parser.description)
+    common = [action for actions in _shared_options(parser).values() for action in actions]
     own = [
         action
         for action in shown_actions(parser)
-        if action not in told and not isinstance(action, argparse._SubParsersAction)
+        if action not in common and not isinstance(action, argparse._SubParsersAction)
     ]
-    yield from _entries(_options(parser, own))
-    for title, rows in _blocks(parser.epilog or ""):
+    yield from _troff_entries(_option_rows(parser, own))
+    for title, rows in _parse_epilog(parser.epilog or ""):
         rows = [row for row in rows if "  ".join(row) not in shared]
         if rows:
             yield ".PP"
-            yield f"{_text(title.capitalize())}:"
-            yield from _entries(rows)
+            yield f"{_escape_troff(title.capitalize())}:"
+            yield from _troff_entries(rows)
 
 
-def _node() -> argparse.ArgumentParser:
+def _boot_parser() -> argparse.ArgumentParser:
     """Return the node's own parser, to which ``novacron boot`` passes its options."""
     from novacron.node.arguments import parser
 
     found = parser()
-    found.prog, found.epilog = _NODE, None
+    found.prog, found.epilog = _BOOT_COMMAND, None
     return found
 
 
 def man_page() -> str:
     """Render the man page: each command's synopsis, description, arguments and examples."""
     root = build_parser()
-    commands = [_node() if page.prog == _NODE else page for page in pages(root) if page is not root]
-    blocks = dict(_blocks(root.epilog or ""))
+    commands = [
+        _boot_parser() if page.prog == _BOOT_COMMAND else page
+        for page in walk_parsers(root)
+        if page is not root
+    ]
+    blocks = dict(_parse_epilog(root.epilog or ""))
     lines = [
         r".\" Generated from the parsers by `python -m novacron.cli.man_page`; do not edit.",
         '.TH NOVACRON 1 "" "NovaCron" "NovaCron manual"',
@@ -116,26 +120,26 @@ def man_page() -> str:
         if isinstance(action, argparse._SubParsersAction):
             rows = [(each.dest, each.help or "") for each in action._choices_actions]
             # Close together, and the names in a column wide enough for all.
-            lines += [".PD 0", *_entries(rows, 14), ".PD"]
+            lines += [".PD 0", *_troff_entries(rows, 14), ".PD"]
     lines += [".SH COMMON OPTIONS", "Most commands accept these options."]
     groups: dict[str, tuple[argparse.ArgumentParser, list[argparse.Action]]] = {}
     for page in commands:
-        for title, actions in _shared(page).items():
+        for title, actions in _shared_options(page).items():
             groups.setdefault(title, (page, actions))
-    for title in _SHARED:
+    for title in _SHARED_GROUPS:
         page, actions = groups[title]
-        lines += [f".SS {title.capitalize()} options", *_entries(_options(page, actions))]
+        lines += [f".SS {title.capitalize()} options", *_troff_entries(_option_rows(page, actions))]
     lines.append(".SH COMMANDS IN DETAIL")
-    told = ["  ".join(row) for title in ("environment", "exit codes") for row in blocks[title]]
+    common = ["  ".join(row) for title in ("environment", "exit codes") for row in blocks[title]]
     for page in commands:
-        lines += _command(page, told)
+        lines += _command_section(page, common)
     for title, heading in (
         ("examples", "EXAMPLES"),
         ("files", "FILES"),
         ("environment", "ENVIRONMENT"),
         ("exit codes", "EXIT STATUS"),
     ):
-        lines += [f".SH {heading}", *_entries(blocks[title])]
+        lines += [f".SH {heading}", *_troff_entries(blocks[title])]
     return "\n".join(lines) + "\n"
 
 

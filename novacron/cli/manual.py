@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NoReturn
 
 from novacron import locales
-from novacron.config.errors import nearest
+from novacron.config.errors import closest_match
 
 EXIT_CODES = {
     "0": "success",
@@ -24,28 +24,28 @@ ENVIRONMENT = {
     "NOVACRON_DATA_DIR": "the node's data directory (system.data_dir)",
 }
 
-_NAMES_FILES = ("FILE", "PATH", "DIR", "BACKUP", "REFERENCE", "OPTION", "KEY=VALUE")
+_PATH_METAVARS = ("FILE", "PATH", "DIR", "BACKUP", "REFERENCE", "OPTION", "KEY=VALUE")
 """Metavar parts of arguments that may be file names, which are bytes rather than text."""
 
-_WIDEST = 96
+_MAX_HELP_COLUMNS = 96
 
 
 class Formatter(argparse.HelpFormatter):
     """A help formatter that fits the terminal and preserves the blocks of :func:`manual`."""
 
     def __init__(self, prog: str) -> None:
-        width = min(shutil.get_terminal_size().columns, _WIDEST + 2) - 2
+        width = min(shutil.get_terminal_size().columns, _MAX_HELP_COLUMNS + 2) - 2
         super().__init__(prog, max_help_position=28, width=width)
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
         return "\n\n".join(
-            "\n".join(self._row(row, width) for row in block.splitlines())
+            "\n".join(self._wrap_row(row, width) for row in block.splitlines())
             if "\n " in block
             else textwrap.fill(block, width, initial_indent=indent, subsequent_indent=indent)
             for block in text.split("\n\n")
         )
 
-    def _row(self, row: str, width: int) -> str:
+    def _wrap_row(self, row: str, width: int) -> str:
         """Wrap a row of a help block, aligning continuation lines with its description."""
         if len(row) <= width:
             return row
@@ -62,9 +62,9 @@ class Parser(argparse.ArgumentParser):
     """An argument parser that reports errors briefly, without usage, and suggests corrections."""
 
     def error(self, message: str) -> NoReturn:
-        self._refuse(message, f"see `{self.prog} --help`")
+        self._fail_usage(message, f"see `{self.prog} --help`")
 
-    def _refuse(self, message: str, remedy: str) -> NoReturn:
+    def _fail_usage(self, message: str, remedy: str) -> NoReturn:
         self.exit(2, f"novacron: {printable(message)}\n  do:  {remedy}\n")
 
     def parse_known_args(  # type: ignore[override]
@@ -73,21 +73,21 @@ class Parser(argparse.ArgumentParser):
         found, unknown = super().parse_known_args(args, namespace)
         if unknown:
             # Not in parse_args(), which no longer knows the subcommand.
-            self._refuse_unknown(unknown)
+            self._fail_unknown(unknown)
         return found, unknown
 
-    def _refuse_unknown(self, unknown: Sequence[str]) -> NoReturn:
+    def _fail_unknown(self, unknown: Sequence[str]) -> NoReturn:
         options = [one.partition("=")[0] for one in unknown if one.startswith("-")]
         known = [name for name in self._option_string_actions if name.startswith("--")]
         if options:
-            near = nearest(options[0].lower(), known)
-            self._refuse(
+            near = closest_match(options[0].lower(), known)
+            self._fail_usage(
                 f"unknown option for `{self.prog}`: {', '.join(options)}",
                 f"did you mean {near}? See `{self.prog} --help`"
                 if near
                 else f"see `{self.prog} --help`",
             )
-        self._refuse(
+        self._fail_usage(
             f"unexpected argument for `{self.prog}`: {' '.join(unknown)}",
             f"see `{self.prog} --help`",
         )
@@ -95,9 +95,9 @@ class Parser(argparse.ArgumentParser):
     def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
         # Arguments for another parser or program are not decoded either.
         is_passed_on = action.nargs in (argparse.PARSER, argparse.REMAINDER)
-        if not (is_passed_on or any(word in str(action.metavar) for word in _NAMES_FILES)):
+        if not (is_passed_on or any(word in str(action.metavar) for word in _PATH_METAVARS)):
             try:
-                arg_string = locales.typed_text(arg_string)
+                arg_string = locales.decode_argument(arg_string)
             except ValueError as exc:
                 raise argparse.ArgumentError(action, str(exc)) from None
         return super()._get_value(action, arg_string)
@@ -106,14 +106,14 @@ class Parser(argparse.ArgumentParser):
         if action.choices is None or value in action.choices:
             return
         names = [str(choice) for choice in action.choices]
-        near = nearest(str(value).lower(), names)
+        near = closest_match(str(value).lower(), names)
         if isinstance(action, argparse._SubParsersAction):
             text = f"unknown command `{self.prog} {value}`"
             if near:
-                self._refuse(text, f"did you mean `{self.prog} {near}`?")
+                self._fail_usage(text, f"did you mean `{self.prog} {near}`?")
             # Most likely the value of an option that was given before the action.
             order = f"; options go after the {action.metavar}" if " " in self.prog else ""
-            self._refuse(text, f"see `{self.prog} --help` for the commands{order}")
+            self._fail_usage(text, f"see `{self.prog} --help` for the commands{order}")
         text = f"invalid choice: {value!r} (choose from {', '.join(names)})"
         raise argparse.ArgumentError(action, f"{text}; did you mean {near}?" if near else text)
 
@@ -139,13 +139,13 @@ def manual(
         rows = [f"  {command}\n      {meaning}" for command, meaning in examples]
         parts.append("examples:\n" + "\n".join(rows))
     if files:
-        parts.append("files:\n" + _rows(files))
-    parts.append("environment:\n" + _rows({**ENVIRONMENT, **(environment or {})}))
-    parts.append("exit codes:\n" + _rows({**EXIT_CODES, **(exit_codes or {})}))
+        parts.append("files:\n" + _format_rows(files))
+    parts.append("environment:\n" + _format_rows({**ENVIRONMENT, **(environment or {})}))
+    parts.append("exit codes:\n" + _format_rows({**EXIT_CODES, **(exit_codes or {})}))
     return "\n\n".join(parts)
 
 
-def _rows(entries: Mapping[str, str]) -> str:
+def _format_rows(entries: Mapping[str, str]) -> str:
     shown = {name: text for name, text in entries.items() if text}
     width = max(map(len, shown), default=0)
     return "\n".join(f"  {name:<{width}}  {text}" for name, text in shown.items())

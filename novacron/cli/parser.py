@@ -51,13 +51,13 @@ def build_parser(arguments: Sequence[str] | None = None) -> argparse.ArgumentPar
         version=f"novacron {__version__}",
         help="print the version of this command and exit",
     )
-    wanted = arguments[0] if arguments else ""
-    if wanted not in COMMANDS:
+    command = arguments[0] if arguments else ""
+    if command not in COMMANDS:
         # Only for the help, since split_leading has consumed them. With a command, argparse would
         # match its options against these and find `vm console --log` ambiguous.
         _add_leading_options(parser)
     subparsers = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
-    modules = [COMMANDS[wanted]] if wanted in COMMANDS else list(dict.fromkeys(COMMANDS.values()))
+    modules = [COMMANDS[command]] if command in COMMANDS else list(dict.fromkeys(COMMANDS.values()))
     for module in modules:
         import_module(f"novacron.cli.{module}").register(subparsers)
     _add_watch(parser)
@@ -77,10 +77,10 @@ def _add_watch(parser: argparse.ArgumentParser) -> None:
             action="store_true",
             help="refresh on every change; with --json, one object per line",
         )
-        parser.set_defaults(woken_by=kind, show=parser.get_default("run"), run=_show)
+        parser.set_defaults(woken_by=kind, show=parser.get_default("run"), run=_run_or_watch)
 
 
-def _show(args: argparse.Namespace) -> int:
+def _run_or_watch(args: argparse.Namespace) -> int:
     if not args.watch:
         return int(args.show(args))
     from novacron.cli.watch import watch

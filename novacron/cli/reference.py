@@ -13,19 +13,19 @@ from pathlib import Path
 
 from novacron.cli.parser import build_parser
 
-COMMON_FROM = 10
+MIN_COMMANDS_FOR_COMMON = 10
 """An identical option on at least this many commands is documented once."""
 GROUPS = {"configuration": "configuration", "node": "connection"}
 """Option groups that are documented as a whole: parser title to title on the page."""
 
 
-def pages(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
+def walk_parsers(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
     """Yield *parser* and all its subcommand parsers, parents first."""
     yield parser
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             for child in action.choices.values():
-                yield from pages(child)
+                yield from walk_parsers(child)
 
 
 def shown_actions(parser: argparse.ArgumentParser) -> list[argparse.Action]:
@@ -43,7 +43,7 @@ def _metavar(action: argparse.Action) -> str:
     return str(action.metavar or action.dest.upper())
 
 
-def words(action: argparse.Action) -> str:
+def format_argument(action: argparse.Action) -> str:
     """Format an option with its value, or a positional argument, as in a usage line."""
     if not action.option_strings:
         return _metavar(action)
@@ -73,9 +73,9 @@ def synopsis(parser: argparse.ArgumentParser) -> str:
     return " ".join(parts)
 
 
-def _row(parser: argparse.ArgumentParser, action: argparse.Action) -> str:
+def _option_row(parser: argparse.ArgumentParser, action: argparse.Action) -> str:
     text = parser._get_formatter()._expand_help(action) if action.help else ""
-    return f"| `{_cell(words(action))}` | {_cell(text)} |"
+    return f"| `{_escape_cell(format_argument(action))}` | {_escape_cell(text)} |"
 
 
 def _option_sets(parser: argparse.ArgumentParser) -> Iterator[tuple[str, tuple[str, ...]]]:
@@ -84,18 +84,24 @@ def _option_sets(parser: argparse.ArgumentParser) -> Iterator[tuple[str, tuple[s
     for group in parser._action_groups:
         actions = [action for action in group._group_actions if action in shown]
         if group.title in GROUPS:
-            yield GROUPS[group.title], tuple(_row(parser, action) for action in actions)
+            yield GROUPS[group.title], tuple(_option_row(parser, action) for action in actions)
         else:
-            yield from ((f"`{one.option_strings[-1]}`", (_row(parser, one),)) for one in actions)
+            yield from (
+                (f"`{one.option_strings[-1]}`", (_option_row(parser, one),)) for one in actions
+            )
 
 
-def _common(root: argparse.ArgumentParser) -> dict[str, tuple[str, ...]]:
+def _common_options(root: argparse.ArgumentParser) -> dict[str, tuple[str, ...]]:
     """Return the table rows of common options by name, using each name's most frequent form."""
-    counts = Counter(options for page in pages(root) for options in _option_sets(page))
-    return dict(options for options, count in counts.most_common()[::-1] if count >= COMMON_FROM)
+    counts = Counter(options for page in walk_parsers(root) for options in _option_sets(page))
+    return dict(
+        options for options, count in counts.most_common()[::-1] if count >= MIN_COMMANDS_FOR_COMMON
+    )
 
 
-def _rows(parser: argparse.ArgumentParser, common: dict[str, tuple[str, ...]]) -> Iterator[str]:
+def _argument_tables(
+    parser: argparse.ArgumentParser, common: dict[str, tuple[str, ...]]
+) -> Iterator[str]:
     actions = shown_actions(parser)
     commands = [a for a in actions if isinstance(a, argparse._SubParsersAction)]
     for command in commands:
@@ -103,8 +109,8 @@ def _rows(parser: argparse.ArgumentParser, common: dict[str, tuple[str, ...]]) -
         yield f"| {_metavar(command)} | |"
         yield "|---|---|"
         for choice in command._choices_actions:
-            yield f"| `{choice.dest}` | {_cell(choice.help or '')} |"
-    rows = [_row(parser, action) for action in actions if action not in commands]
+            yield f"| `{choice.dest}` | {_escape_cell(choice.help or '')} |"
+    rows = [_option_row(parser, action) for action in actions if action not in commands]
     names = [name for name, options in common.items() if set(options) <= set(rows)]
     if own := [row for row in rows if not any(row in common[name] for name in names)]:
         yield from ("", "| argument | meaning |", "|---|---|", *own)
@@ -112,7 +118,7 @@ def _rows(parser: argparse.ArgumentParser, common: dict[str, tuple[str, ...]]) -
         yield from ("", f"[Common options](#common-options): {', '.join(names)}.")
 
 
-def _manual(epilog: str, shared: list[str]) -> Iterator[str]:
+def _epilog_markdown(epilog: str, shared: list[str]) -> Iterator[str]:
     """Render a help epilog as Markdown, omitting the *shared* blocks."""
     for block in epilog.split("\n\n"):
         if not block or block in shared:
@@ -131,7 +137,7 @@ def _manual(epilog: str, shared: list[str]) -> Iterator[str]:
                     yield f"- `{name}`: {meaning.strip()}"
 
 
-def _cell(text: str) -> str:
+def _escape_cell(text: str) -> str:
     return " ".join(text.split()).replace("|", "\\|")
 
 
@@ -145,7 +151,7 @@ def reference_markdown() -> str:
         "command says otherwise.",
     ]
     root = build_parser()
-    common = _common(root)
+    common = _common_options(root)
     lines += [
         "",
         "## Common options",
@@ -156,13 +162,13 @@ def reference_markdown() -> str:
     for name, rows in common.items():
         lines += [f"{row} {name if name in GROUPS.values() else ''} |" for row in rows]
     shared = (root.epilog or "").split("\n\n")
-    for page in pages(root):
+    for page in walk_parsers(root):
         level = min(page.prog.count(" ") + 2, 4)
         lines += ["", f"{'#' * level} {page.prog}", "", f"    {synopsis(page)}"]
         if page.description:
             lines += ["", page.description]
-        lines += _rows(page, common)
-        lines += _manual(page.epilog or "", shared if page.prog != "novacron" else [])
+        lines += _argument_tables(page, common)
+        lines += _epilog_markdown(page.epilog or "", shared if page.prog != "novacron" else [])
     return "\n".join(lines) + "\n"
 
 

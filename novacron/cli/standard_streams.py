@@ -7,7 +7,7 @@ import stat
 
 import trio
 
-READ = 64 * 1024
+READ_BYTES = 64 * 1024
 
 
 async def read_input(descriptor: int) -> bytes:
@@ -16,9 +16,11 @@ async def read_input(descriptor: int) -> bytes:
         await trio.lowlevel.wait_readable(descriptor)
     except PermissionError:
         # epoll rejects regular files and /dev/null, which never block a reader for long.
-        return await trio.to_thread.run_sync(os.read, descriptor, READ, abandon_on_cancel=True)
+        return await trio.to_thread.run_sync(
+            os.read, descriptor, READ_BYTES, abandon_on_cancel=True
+        )
     try:
-        return os.read(descriptor, READ)
+        return os.read(descriptor, READ_BYTES)
     except OSError:
         return b""  # The terminal was closed.
 

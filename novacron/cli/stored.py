@@ -75,9 +75,9 @@ class StoredNode:
           WrongUserError: The directory is unreadable or, with *change*, owned by another user.
         """
         from novacron.config import data_directory_for
-        from novacron.config.options import load_beside_node
+        from novacron.config.options import load_for_command
 
-        self.settings: Settings = load_beside_node(args).settings
+        self.settings: Settings = load_for_command(args).settings
         self.directory: DataDirectory = data_directory_for(self.settings)
         root = self.directory.root
         try:
@@ -122,7 +122,7 @@ class StoredNode:
         """Open the keyring, retrying once a PIN that the HSM rejected earlier."""
         from novacron.security.keys.keyring import Keyring
 
-        keyring = Keyring.of(self.settings.security, self.directory, insist=True)
+        keyring = Keyring.from_settings(self.settings.security, self.directory, retry_pin=True)
         keyring.open(create=False)
         return keyring
 
@@ -153,20 +153,20 @@ class StoredNode:
         revocations.open_blocking(issuer.authority.hashes(), lambda: roots)
         return issuer
 
-    def record(self, action: str, target: str, **details: object) -> None:
+    def audit(self, action: str, target: str, **details: object) -> None:
         """Record in the audit log the action that is about to be performed."""
         from novacron.security.audit.log import AuditLog
 
-        audit = AuditLog.of(self.settings.security, self.directory)
+        audit = AuditLog.from_settings(self.settings.security, self.directory)
         try:
             audit.append_blocking(action, f"cli:{rights.caller_name()}", target, details=details)
         finally:
             audit.close_blocking()
 
 
-def duration(text: str) -> float:
+def parse_duration(text: str) -> float:
     """Parse ``90s``, ``30m``, ``12h``, ``30d`` or a bare number into seconds."""
-    from novacron.text import seconds as seconds_of
+    from novacron.text import parse_duration as seconds_of
 
     try:
         seconds = seconds_of(text) or float(text)
@@ -187,7 +187,7 @@ def report(args: argparse.Namespace, document: Any, text: str) -> int:
 def new_file(path: str) -> Iterator[BinaryIO]:
     """Create *path* with mode 0600 for writing; on failure, remove the partial file."""
     try:
-        with rights.writing(path):
+        with rights.as_writer(path):
             descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     except OSError as exc:
         raise ArgumentError(
@@ -199,7 +199,7 @@ def new_file(path: str) -> Iterator[BinaryIO]:
         with os.fdopen(descriptor, "wb") as file:
             yield file
     except BaseException as exc:
-        with rights.writing(path):
+        with rights.as_writer(path):
             os.unlink(path)
         if not isinstance(exc, OSError):
             raise

@@ -11,9 +11,9 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from novacron.cli.client import (
-    NodeAnswerError,
     NodeClient,
     NodeRefusedError,
+    NodeResponseError,
     NodeUnreachableError,
 )
 from novacron.errors import ApiError, TransientError
@@ -23,17 +23,17 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-OPENING = 15.0
+OPEN_TIMEOUT_SECONDS = 15.0
 """Covers the connection, TLS and the WebSocket handshake."""
-CLOSING = 2.0
-KEEP_ALIVE = 20.0
+CLOSE_TIMEOUT_SECONDS = 2.0
+PING_INTERVAL_SECONDS = 20.0
 """Shorter than the idle timeout of NAT routers and firewalls."""
-MESSAGE = 1024 * 1024
-MOST_RECEIVED = 16 * 1024 * 1024
-READ = 256 * 1024
+MAX_SEND_BYTES = 1024 * 1024
+MAX_RECEIVE_BYTES = 16 * 1024 * 1024
+READ_BYTES = 256 * 1024
 
-_NORMAL = 1000
-_CUT = (1001, 1006, 1012)
+_NORMAL_CLOSE_CODE = 1000
+_DISCONNECT_CODES = (1001, 1006, 1012)
 """Close codes of a stopping node, a broken connection and a restarting gateway."""
 _PEER_LOST = "http.stream_lost"
 """The problem code sent when a relaying node loses the node that hosts the VM."""
@@ -45,7 +45,7 @@ class StreamBrokenError(ApiError, TransientError):
     code = "cli.stream"
 
 
-class StreamCutError(StreamBrokenError):
+class StreamDisconnectedError(StreamBrokenError):
     """A node or gateway disconnected; the stream can be reopened when it is back."""
 
 
@@ -63,9 +63,9 @@ class Stream:
         try:
             await self._connection.send_message(data)
         except ConnectionClosed as exc:
-            raise self._broken(exc.reason) from exc
+            raise self._close_error(exc.reason) from exc
 
-    async def tell(self, **content: Any) -> None:
+    async def send_json(self, **content: Any) -> None:
         """Send a JSON object. Raises StreamBrokenError."""
         await self.send(json.dumps(content))
 
@@ -81,9 +81,9 @@ class Stream:
         try:
             message = await self._connection.get_message()
         except ConnectionClosed as exc:
-            if exc.reason is not None and exc.reason.code == _NORMAL:
+            if exc.reason is not None and exc.reason.code == _NORMAL_CLOSE_CODE:
                 return None
-            raise self._broken(exc.reason) from exc
+            raise self._close_error(exc.reason) from exc
         if isinstance(message, bytes):
             return message
         try:
@@ -91,19 +91,19 @@ class Stream:
         except ValueError:
             content = None
         if not isinstance(content, dict):
-            raise NodeAnswerError(
+            raise NodeResponseError(
                 f"invalid message from the node on {self._what}",
                 why="the message is not a JSON object",
                 remedy="use a client of the same release as the node",
             )
         if isinstance(problem := content.get("error"), dict):
             if problem.get("code") == _PEER_LOST:
-                raise StreamCutError(
+                raise StreamDisconnectedError(
                     f"lost the connection to {self._what}",
                     why=str(problem.get("detail") or ""),
                     remedy="check that the VM's node is running with `novacron nodes`",
                 )
-            raise _refusal(problem, self._what)
+            raise _error_from_problem(problem, self._what)
         return content
 
     async def keep_alive(self) -> None:
@@ -113,28 +113,32 @@ class Stream:
 
         try:
             while True:
-                await trio.sleep(KEEP_ALIVE)
+                await trio.sleep(PING_INTERVAL_SECONDS)
                 await self._connection.ping()
         except ConnectionClosed:
             return
 
-    def _broken(self, reason: CloseReason | None) -> StreamBrokenError:
-        said = (reason.reason if reason else None) or ""
-        kind = StreamCutError if reason is None or reason.code in _CUT else StreamBrokenError
+    def _close_error(self, reason: CloseReason | None) -> StreamBrokenError:
+        message = (reason.reason if reason else None) or ""
+        kind = (
+            StreamDisconnectedError
+            if reason is None or reason.code in _DISCONNECT_CODES
+            else StreamBrokenError
+        )
         return kind(
             f"lost the connection to {self._what}",
-            why=said or "the node or a gateway closed the connection",
+            why=message or "the node or a gateway closed the connection",
             remedy=""
-            if said
+            if message
             else "check that the node is running with `novacron status`, and try again",
         )
 
 
-def _refusal(problem: dict[str, Any], what: str) -> ApiError:
+def _error_from_problem(problem: dict[str, Any], what: str) -> ApiError:
     detail = str(problem.get("detail") or problem.get("title") or f"the node aborted {what}")
-    said, _, why = detail.partition(": ")
+    summary, _, why = detail.partition(": ")
     return NodeRefusedError(
-        str(problem.get("what") or said),
+        str(problem.get("what") or summary),
         why=str(problem.get("why") or why),
         remedy=str(problem.get("remedy") or ""),
         key=str(problem.get("key") or ""),
@@ -154,7 +158,7 @@ async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator
     headers = [(name.encode(), value.encode()) for name, value in client.headers().items()]
     try:
         async with trio.open_nursery() as nursery:
-            with trio.move_on_after(OPENING) as opening:
+            with trio.move_on_after(OPEN_TIMEOUT_SECONDS) as opening:
                 transport = await client.connect_stream()
                 try:
                     connection = await wrap_client_stream(
@@ -163,8 +167,8 @@ async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator
                         client.host_header,
                         client.target(path),
                         extra_headers=headers,
-                        max_message_size=MOST_RECEIVED,
-                        receive_buffer_size=READ,
+                        max_message_size=MAX_RECEIVE_BYTES,
+                        receive_buffer_size=READ_BYTES,
                     )
                 except BaseException:
                     await trio.aclose_forcefully(transport)
@@ -172,23 +176,25 @@ async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator
             if opening.cancelled_caught:
                 raise NodeUnreachableError(
                     f"cannot open {what}",
-                    why=f"the node at {client.address} did not respond within {OPENING:g} s",
+                    why=f"the node at {client.address} did not respond within {OPEN_TIMEOUT_SECONDS:g} s",
                     remedy="check that the node is running with `novacron status`",
                 )
             try:
                 stream = Stream(connection, what)
                 nursery.start_soon(stream.keep_alive)
                 yield stream
-                with trio.move_on_after(CLOSING):
+                with trio.move_on_after(CLOSE_TIMEOUT_SECONDS):
                     await connection.aclose()
             finally:
                 # trio-websocket leaves the transport open if the node closed first.
                 await trio.aclose_forcefully(transport)
                 nursery.cancel_scope.cancel()
     except* ConnectionRejected as group:
-        rejection = _first(group)
+        rejection = _first_exception(group)
         assert isinstance(rejection, ConnectionRejected)
-        raise client.error_of("", rejection.status_code, rejection.body or b"") from rejection
+        raise client.error_from_response(
+            "", rejection.status_code, rejection.body or b""
+        ) from rejection
 
 
 def run(work: Callable[..., Awaitable[T]], *arguments: Any) -> T:
@@ -198,10 +204,10 @@ def run(work: Callable[..., Awaitable[T]], *arguments: Any) -> T:
     try:
         return trio.run(work, *arguments)
     except BaseExceptionGroup as group:
-        raise _first(group) from group
+        raise _first_exception(group) from group
 
 
-def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
+def _first_exception(group: BaseExceptionGroup[BaseException]) -> BaseException:
     """Return the first leaf exception of *group*, preferring a KeyboardInterrupt."""
     interruption = group.subgroup(KeyboardInterrupt)
     found: BaseException = interruption or group

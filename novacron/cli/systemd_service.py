@@ -20,10 +20,10 @@ class ServiceError(BootError, UnavailableError):
     code = "cli.service"
 
 
-def controls(root: Path) -> bool:
+def can_control(root: Path) -> bool:
     """Return whether systemd runs the node on *root* and this command may control it."""
     return (
-        rights.is_acting()
+        rights.can_switch_user()
         and installation.is_service_directory(root)
         and os.path.isdir("/run/systemd/system")
     )

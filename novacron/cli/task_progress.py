@@ -15,26 +15,26 @@ from novacron.cli.client_errors import (
     NodeUnreachableError,
     OutcomeUnknownError,
 )
-from novacron.cli.follower import Follower
+from novacron.cli.follower import RetryingClient
 from novacron.cli.output.failure import print_error
-from novacron.cli.output.progress import seconds, size
-from novacron.cli.output.progress_bar import Advance
+from novacron.cli.output.progress import format_seconds, format_size
+from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.output.tables import as_json, cell
-from novacron.cli.times import clock
+from novacron.cli.times import format_time
 from novacron.errors import ApiError, UnavailableError
 
 Task = Mapping[str, Any]
-Start = Callable[[NodeClient], Any]
+StartTask = Callable[[NodeClient], Any]
 """Sends a request whose response contains a ``task``."""
 
-FAILED = 1
+EXIT_FAILED = 1
 ENDED = frozenset({"done", "failed", "cancelled"})
-SHORT_ID = 8
-_UNDONE = {"node.undrain": "stayed", "cluster.rebalance": "failed"}
+SHORT_ID_LENGTH = 8
+_FAILURE_FIELDS = {"node.undrain": "stayed", "cluster.rebalance": "failed"}
 
-QUIET = 0.4
+QUIET_SECONDS = 0.4
 """The delay before a progress bar appears; most tasks finish sooner."""
-HOLD = 5.0
+LONG_POLL_SECONDS = 5.0
 
 
 class TaskFailedError(ApiError, UnavailableError):
@@ -43,7 +43,7 @@ class TaskFailedError(ApiError, UnavailableError):
     code = "cli.task_failed"
 
 
-class Work:
+class TaskRunner:
     """A context manager that starts a command's tasks and shows their progress.
 
     Raises ApiError as :func:`novacron.cli.client.client_for` does.
@@ -51,38 +51,42 @@ class Work:
 
     def __init__(self, args: argparse.Namespace) -> None:
         self._args = args
-        self.advance = Advance(silent=args.json or args.quiet, lines=False)
-        self.follower = Follower(args, self.advance.say)
+        self.progress = ProgressDisplay(silent=args.json or args.quiet, lines=False)
+        self.follower = RetryingClient(args, self.progress.notify)
 
     @property
     def client(self) -> NodeClient:
         """The current client: the node may have restarted on another port."""
         return self.follower.client
 
-    def end_of(self, task: Task) -> Task:
+    def wait_for(self, task: Task) -> Task:
         """Wait until *task* ends, even across a node restart, and return its final state."""
         began = time.monotonic()
         while task["state"] not in ENDED:
-            quiet = QUIET - (time.monotonic() - began)
+            quiet = QUIET_SECONDS - (time.monotonic() - began)
             if quiet <= 0:
                 progress = task["progress"]
-                self.advance.show(words(task), progress["done"], progress["total"])
-            wait = HOLD if quiet <= 0 else quiet
+                self.progress.show(format_progress(task), progress["done"], progress["total"])
+            wait = LONG_POLL_SECONDS if quiet <= 0 else quiet
             path = f"tasks/{task['id']}?wait={wait:.2f}&version={task['version']}"
             try:
                 task = self.follower.get(path)
             except (NodeUnreachableError, NodeNotRunningError) as error:
-                id = task["id"][:SHORT_ID]
+                id = task["id"][:SHORT_ID_LENGTH]
                 raise OutcomeUnknownError(
-                    f"lost track of {title(task)}, which may still be running",
+                    f"lost track of {task_title(task)}, which may still be running",
                     why=f"{error.what}: {error.why}",
                     remedy=f"when the node is reachable again, run `novacron task watch {id}`",
                 ) from error
-        self.advance.close()
+        self.progress.close()
         return task
 
-    def carry_out(
-        self, starts: Sequence[Start], said: Callable[[Task], str], *, several: bool = False
+    def run(
+        self,
+        starts: Sequence[StartTask],
+        summarize: Callable[[Task], str],
+        *,
+        several: bool = False,
     ) -> int:
         """Start the tasks, wait for them, print each result, and return the exit status.
 
@@ -104,50 +108,50 @@ class Work:
         try:
             for index, task in enumerate(tasks):
                 if not self._args.no_wait:
-                    tasks[index] = self.end_of(task)
-                self._report(tasks[index], said)
+                    tasks[index] = self.wait_for(task)
+                self._report(tasks[index], summarize)
         except KeyboardInterrupt:
-            self.advance.close()
+            self.progress.close()
             for task in tasks:
                 if task["state"] not in ENDED:
-                    print(still_running(task), file=sys.stderr)
+                    print(still_running_hint(task), file=sys.stderr)
             return EXIT_INTERRUPTED
         if self._args.json:
             print(as_json({"tasks": tasks} if several else tasks[0]))
         failed = any(task["state"] in ENDED and not succeeded(task) for task in tasks)
-        return FAILED if failed or refused else 0
+        return EXIT_FAILED if failed or refused else 0
 
-    def _report(self, task: Task, said: Callable[[Task], str]) -> None:
+    def _report(self, task: Task, summarize: Callable[[Task], str]) -> None:
         if self._args.json:
             return
         if self._args.no_wait:
             if not self._args.quiet:
                 print(task["id"])
         elif task["state"] != "done":
-            print_error(failure(task))
+            print_error(task_error(task))
             if notes := with_notes("", task).strip():
                 print(notes, file=sys.stderr)
         else:
             if not self._args.quiet:
-                print(said(task))
+                print(summarize(task))
             if not succeeded(task):
-                print_error(failure(task))
+                print_error(task_error(task))
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *exc: object) -> None:
-        self.advance.close()
+        self.progress.close()
 
 
 def succeeded(task: Task) -> bool:
     """Return whether *task* finished with no failed parts."""
-    return task["state"] == "done" and not _left_undone(task)
+    return task["state"] == "done" and not _failed_migrations(task)
 
 
-def _left_undone(task: Task) -> list[str]:
+def _failed_migrations(task: Task) -> list[str]:
     """Return the failed migrations of an undrain or rebalance, which still counts as done."""
-    member = _UNDONE.get(task["kind"])
+    member = _FAILURE_FIELDS.get(task["kind"])
     return list((task.get("result") or {}).get(member, ())) if member else []
 
 
@@ -158,9 +162,9 @@ def with_notes(line: str, task: Task) -> str:
     if removed := result.get("removed_disks"):
         lines.append(f"detached disks: {cell(', '.join(removed))}")
     lines += [
-        f"in the trash until {clock(entry['expires_at'])}: "
+        f"in the trash until {format_time(entry['expires_at'])}: "
         f"{cell(', '.join(entry['disks']) or 'UEFI variables')} from before the {entry['reason']}; "
-        f"undo with `novacron trash restore {entry['id'][:SHORT_ID]}`"
+        f"undo with `novacron trash restore {entry['id'][:SHORT_ID_LENGTH]}`"
         for entry in result.get("trash", ())
     ]
     if warning := result.get("warning"):
@@ -168,45 +172,45 @@ def with_notes(line: str, task: Task) -> str:
     return "\n".join(lines)
 
 
-def words(task: Task) -> str:
+def format_progress(task: Task) -> str:
     """Format a task's progress: ``vm.create web: copying, 120 MiB of 2.0 GiB, 22 s left``."""
     progress = task["progress"]
     done, total, unit = progress["done"], progress["total"], progress["unit"]
     parts = [progress["text"] or task["state"]]
     if total and unit == "bytes":
-        parts.append(f"{size(done)} of {size(total)}")
+        parts.append(f"{format_size(done)} of {format_size(total)}")
     elif total:
         parts.append(f"{done} of {total} {unit}".rstrip())
     # Earlier releases do not report these.
     if unit == "bytes" and progress.get("per_second"):
-        parts.append(f"{size(progress['per_second'])}/s")
+        parts.append(f"{format_size(progress['per_second'])}/s")
     if progress.get("seconds_left") is not None and done < total:
-        parts.append(f"{seconds(progress['seconds_left'])} left")
-    return f"{title(task)}: {', '.join(parts)}"
+        parts.append(f"{format_seconds(progress['seconds_left'])} left")
+    return f"{task_title(task)}: {', '.join(parts)}"
 
 
-def title(task: Task) -> str:
+def task_title(task: Task) -> str:
     """Return a task's kind and subject, such as ``vm.create web``."""
     return cell(f"{task['kind']} {task['subject']}".strip())
 
 
-def still_running(task: Task) -> str:
-    id = task["id"][:SHORT_ID]
+def still_running_hint(task: Task) -> str:
+    id = task["id"][:SHORT_ID_LENGTH]
     return f"novacron: still running as task {id}; follow it with `novacron task watch {id}`, or cancel it with `novacron task cancel {id}`"
 
 
-def failure(task: Task) -> TaskFailedError:
+def task_error(task: Task) -> TaskFailedError:
     """Return the error that explains why *task* did not succeed."""
-    if undone := _left_undone(task):
+    if undone := _failed_migrations(task):
         return TaskFailedError(
-            f"{title(task)} is incomplete",
+            f"{task_title(task)} is incomplete",
             why="\n".join(map(cell, undone)),
             remedy="fix the cause, and run the command again",
         )
     error = task["error"] or {}
     fallback = "was cancelled" if task["state"] == "cancelled" else "failed"
     return TaskFailedError(
-        error.get("what") or f"{title(task)} {fallback}",
+        error.get("what") or f"{task_title(task)} {fallback}",
         why=error.get("why") or "",
         remedy=error.get("remedy") or "",
     )

@@ -6,25 +6,30 @@ import argparse
 import time
 from datetime import datetime, timedelta, timezone
 
-from novacron.text import seconds
+from novacron.text import parse_duration
 
-_MINUTE, _HOUR, _DAY = 60, 3600, 86400
+_MINUTE_SECONDS, _HOUR_SECONDS, _DAY_SECONDS = 60, 3600, 86400
 
 
-def clock(at: float | None, *, precise: bool = False) -> str | None:
+def format_time(at: float | None, *, precise: bool = False) -> str | None:
     """Format a timestamp in local time, to the minute or, if *precise*, to the second."""
     if at is None:
         return None
     return time.strftime(f"%Y-%m-%d %H:%M{':%S' if precise else ''}", time.localtime(at))
 
 
-def ago(at: float, now: float | None = None) -> str:
+def format_relative(at: float, now: float | None = None) -> str:
     """Format a timestamp as ``3 minutes ago`` or ``in 12 days``; beyond 60 days as a date."""
     passed = (time.time() if now is None else now) - at
     size = abs(passed)
-    if size > 60 * _DAY:
-        return clock(at) or ""
-    for unit, name in ((_DAY, "day"), (_HOUR, "hour"), (_MINUTE, "minute"), (1, "second")):
+    if size > 60 * _DAY_SECONDS:
+        return format_time(at) or ""
+    for unit, name in (
+        (_DAY_SECONDS, "day"),
+        (_HOUR_SECONDS, "hour"),
+        (_MINUTE_SECONDS, "minute"),
+        (1, "second"),
+    ):
         if size >= 2 * unit:
             # Round down: 179 minutes is not yet 3 hours.
             text = f"{int(size // unit)} {name}s"
@@ -32,16 +37,16 @@ def ago(at: float, now: float | None = None) -> str:
     return "now"
 
 
-def latest(at: float) -> str:
+def format_last_seen(at: float) -> str:
     """Format when something was last seen, as a relative time that is never "now"."""
-    return ago(at).replace("now", "a moment ago")
+    return format_relative(at).replace("now", "a moment ago")
 
 
-def coming(text: str) -> float:
+def parse_future_time(text: str) -> float:
     """Parse a future time (``18:00``, ``2026-12-24 18:00``, ``2h``) into a Unix timestamp."""
     now = time.time()
-    later = seconds(text.strip())
-    found = now + later if later is not None else moment(text)
+    later = parse_duration(text.strip())
+    found = now + later if later is not None else parse_time(text)
     if text.strip()[2:3] == ":" and found <= now:
         # The next occurrence, by the calendar: not every day has 24 hours.
         found = (datetime.fromtimestamp(found) + timedelta(days=1)).timestamp()
@@ -52,7 +57,7 @@ def coming(text: str) -> float:
     return found
 
 
-def instant(text: object) -> float | None:
+def parse_timestamp(text: object) -> float | None:
     """Parse an ISO 8601 time with a zone into a Unix timestamp; return None for anything else."""
     # Check the shape first: fromisoformat() also accepts "20261221", which may not be a date.
     if not isinstance(text, str) or text[4:5] != "-" or text[10:11] != "T":
@@ -64,13 +69,13 @@ def instant(text: object) -> float | None:
     return found.timestamp() if found.tzinfo else None
 
 
-def moment(text: str, zone: timezone | None = None) -> float:
+def parse_time(text: str, zone: timezone | None = None) -> float:
     """Parse ``2026-12-21 08:12``, ``08:12``, ``yesterday`` or ``2h`` (ago) into a timestamp.
 
     Times are in *zone*, by default the local time zone.
     """
     typed = text.strip().lower().removesuffix(" ago")
-    before = seconds(typed)
+    before = parse_duration(typed)
     if before is not None:
         return time.time() - before
     now = datetime.now(zone)

@@ -12,17 +12,17 @@ import time
 from contextlib import redirect_stdout, suppress
 
 from novacron.cli.client import client_for
-from novacron.cli.follower import POLL, Follower
+from novacron.cli.follower import POLL_INTERVAL_SECONDS, RetryingClient
 from novacron.cli.output.tables import cell
 from novacron.errors import ApiError
 
-EVERY = 1.0
+REFRESH_INTERVAL_SECONDS = 1.0
 """For commands that no event wakes up."""
-HOLD = 2.0
+LONG_POLL_SECONDS = 2.0
 """Short, because changes on other nodes produce no local event."""
 
 
-def redrawn(shown: str, drawn: int, size: os.terminal_size) -> tuple[str, int]:
+def redraw(shown: str, drawn: int, size: os.terminal_size) -> tuple[str, int]:
     """Return output that replaces the last *drawn* lines with *shown*, and its line count."""
     lines = shown.splitlines()
     if len(lines) >= size.lines > 1:
@@ -32,7 +32,7 @@ def redrawn(shown: str, drawn: int, size: os.terminal_size) -> tuple[str, int]:
     return up + "".join(f"{line[: size.columns]}\x1b[K\n" for line in lines) + "\x1b[J", len(lines)
 
 
-class _Output(io.StringIO):
+class _CapturedOutput(io.StringIO):
     """Captures a command's output, laid out for the real standard output."""
 
     def __init__(self, terminal: bool) -> None:
@@ -54,23 +54,23 @@ def watch(args: argparse.Namespace) -> int:
     last: object = None
     drawn = 0
 
-    def say(text: str) -> None:
+    def notify(text: str) -> None:
         nonlocal drawn
         drawn = 0  # The table is no longer right above the cursor.
         print(cell(text), file=sys.stderr)
 
-    def look() -> str:
-        with redirect_stdout(_Output(terminal)) as output:
+    def capture_output() -> str:
+        with redirect_stdout(_CapturedOutput(terminal)) as output:
             args.show(args)
         return output.getvalue()
 
-    follower = Follower(args, say)
+    follower = RetryingClient(args, notify)
     # A wrong address fails at once; only a node that has responded is waited for.
-    shown, seen = follower.first(look), None
+    shown, seen = follower.first_call(capture_output), None
     while True:
         essence = getattr(args, "essence", shown)
         if terminal and not (args.json or history):
-            text, drawn = redrawn(shown, drawn, shutil.get_terminal_size())
+            text, drawn = redraw(shown, drawn, shutil.get_terminal_size())
         elif essence == last:
             text = ""
         elif args.json:
@@ -79,17 +79,21 @@ def watch(args: argparse.Namespace) -> int:
             text = f"{time.strftime('%H:%M:%S')}\n{shown}\n" if history else shown
         print(text, end="", flush=True)
         last = essence
-        seen = _wait(args, seen)
-        shown = follower.patiently(look)
+        seen = _wait_for_change(args, seen)
+        shown = follower.retry(capture_output)
 
 
-def _wait(args: argparse.Namespace, seen: int | None) -> int | None:
+def _wait_for_change(args: argparse.Namespace, seen: int | None) -> int | None:
     """Wait until the next refresh is due, and return the number of the last event."""
     if args.woken_by:
-        time.sleep(POLL)
-        query = "wait=0" if seen is None else f"kind={args.woken_by}&wait={HOLD:g}&after={seen}"
+        time.sleep(POLL_INTERVAL_SECONDS)
+        query = (
+            "wait=0"
+            if seen is None
+            else f"kind={args.woken_by}&wait={LONG_POLL_SECONDS:g}&after={seen}"
+        )
         # The node may have VMs disabled; if it is unreachable, the next refresh reports that.
         with suppress(ApiError):
             return int(client_for(args).get(f"events?{query}")["next"])
-    time.sleep(EVERY)
+    time.sleep(REFRESH_INTERVAL_SECONDS)
     return None

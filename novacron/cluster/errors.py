@@ -23,7 +23,7 @@ class AuthorityUnreachableError(NetworkError, TransientError):
     code: ClassVar[str] = "trust.unreachable"
 
 
-class NotTheInterfaceError(NetworkError, InvalidError):
+class WrongEndpointError(NetworkError, InvalidError):
     """The service at the address is not the REST API of a CA node."""
 
     code: ClassVar[str] = "trust.wrong_address"
@@ -41,13 +41,13 @@ class JoinRefusedError(SecurityError, DeniedError):
     code: ClassVar[str] = "trust.refused"
 
 
-class JoinAnswerError(SecurityError, RemoteProtocolError):
+class JoinResponseError(SecurityError, RemoteProtocolError):
     """The CA node sent an invalid response to the join request."""
 
     code: ClassVar[str] = "trust.answer"
 
 
-class LivedNodeError(SecurityError, ConflictError):
+class NodeInitializedError(SecurityError, ConflictError):
     """The command would discard the node's existing id, CA or cluster membership."""
 
     code: ClassVar[str] = "trust.lived"

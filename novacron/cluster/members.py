@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from pydantic import Field
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
-from novacron.network.members import MAX_SINCE, MAX_TEXT, Member
+from novacron.network.members import MAX_INCARNATION, MAX_TEXT_CHARS, Member
 
 if TYPE_CHECKING:
     from novacron.cluster.collections.service import Collections
@@ -26,9 +26,9 @@ logger = logging.getLogger("novacron.state")
 class MemberRecord(SharedRecord):
     """Stored under the node's id. See :class:`novacron.network.members.Member`."""
 
-    name: str = Field(max_length=MAX_TEXT)
-    address: str = Field(max_length=MAX_TEXT)
-    since: int = Field(ge=0, le=MAX_SINCE)
+    name: str = Field(max_length=MAX_TEXT_CHARS)
+    address: str = Field(max_length=MAX_TEXT_CHARS)
+    since: int = Field(ge=0, le=MAX_INCARNATION)
     removed: bool = False
     by_operator: bool = False
 
@@ -50,7 +50,9 @@ class ConfirmedRemoval(SharedRecord):
 CONFIRMED_REMOVALS: Final = Collection("removals", ConfirmedRemoval, voters_only=True)
 
 
-def record_of(member: Member, *, removed: bool = False, by_operator: bool = False) -> MemberRecord:
+def to_member_record(
+    member: Member, *, removed: bool = False, by_operator: bool = False
+) -> MemberRecord:
     # A node on a wildcard address knows only its port; a voter fills in the host that it sees.
     address = "" if member.address.startswith(":") else member.address
     return MemberRecord(
@@ -62,7 +64,7 @@ def record_of(member: Member, *, removed: bool = False, by_operator: bool = Fals
     )
 
 
-def merged(local: MemberRecord, stored: MemberRecord | None) -> MemberRecord:
+def merge_member_records(local: MemberRecord, stored: MemberRecord | None) -> MemberRecord:
     """Merge two member records: the later incarnation wins, and on a tie a removal wins."""
     if stored is None:
         return local
@@ -89,14 +91,14 @@ class MemberSync:
         self._has_superseded = False
 
     async def run(self) -> None:
-        self._collections.subscribe(MEMBERS, self._feed_network)
-        self._collections.subscribe_reload(self._publish)
+        self._collections.subscribe(MEMBERS, self._apply_to_network)
+        self._collections.subscribe_reload(self._publish_members)
         for node_id in list(self._collections.view(MEMBERS)):
-            self._feed_network(node_id)
+            self._apply_to_network(node_id)
         while True:
             version = self._network.members.version
             if self._collections.synchronized.is_set():
-                self._publish()
+                self._publish_members()
             await self._network.members.wait_changed(version)
 
     def confirm_removal(self, node_id: str) -> None:
@@ -111,36 +113,36 @@ class MemberSync:
         record = self._collections.view(CONFIRMED_REMOVALS).get(node_id)
         return member is not None and record is not None and record.since >= member.since
 
-    def _feed_network(self, node_id: str) -> None:
+    def _apply_to_network(self, node_id: str) -> None:
         members = self._network.members
         record = self._collections.view(MEMBERS).get(node_id)
-        if record is None or len(node_id) > MAX_TEXT:
+        if record is None or len(node_id) > MAX_TEXT_CHARS:
             return
         if node_id != members.own.node_id:
             member = Member(node_id, record.name, record.address, record.since)
-            members.learn(member, removed=record.removed, by_operator=record.by_operator)
+            members.merge_record(member, removed=record.removed, by_operator=record.by_operator)
         elif record.removed and record.since >= members.own.since:
             logger.warning("this node was removed from the cluster while running; rejoining")
-            members.supersede(record.since)
+            members.bump_incarnation(record.since)
         elif record.since > members.own.since and not self._has_superseded:
             # The clock was set back. Only once: two nodes with one id would outbid each other
             # forever.
             self._has_superseded = True
-            members.supersede(record.since)
+            members.bump_incarnation(record.since)
 
-    def _publish(self) -> None:
+    def _publish_members(self) -> None:
         members = self._network.members
         others = members.all()
         if not others and not members.removed:
             return
-        known = {members.own.node_id: record_of(members.own)}
+        known = {members.own.node_id: to_member_record(members.own)}
         for node_id, member in members.removed.items():
             by_operator = node_id in members.removed_by_operator
-            known[node_id] = record_of(member, removed=True, by_operator=by_operator)
+            known[node_id] = to_member_record(member, removed=True, by_operator=by_operator)
         if self._collections.is_voter():
             # Covers nodes that are down or run a release without this collection.
-            known |= {member.node_id: record_of(member) for member in others if member.since}
+            known |= {member.node_id: to_member_record(member) for member in others if member.since}
         records = self._collections.view(MEMBERS)
         for node_id, local in known.items():
-            if merged(local, records.get(node_id)) != records.get(node_id):
-                self._collections.publish(MEMBERS, node_id, partial(merged, local))
+            if merge_member_records(local, records.get(node_id)) != records.get(node_id):
+                self._collections.publish(MEMBERS, node_id, partial(merge_member_records, local))

@@ -30,15 +30,15 @@ KEYS: Final = frozenset(
 
 def exists(path: Path) -> bool:
     """Return whether the settings file exists and is visible to the current user."""
-    with rights.reading(path):
+    with rights.as_reader(path):
         return os.path.exists(path)
 
 
-def add_below(layers: Layers, path: Path) -> None:
+def add_lowest_layer(layers: Layers, path: Path) -> None:
     """Add the file *path* as the lowest of *layers*. Raises ConfigUnreadableError."""
     from novacron.config.errors import Problem
 
-    with rights.reading(path):
+    with rights.as_reader(path):
         layers.add_file(path)
     layer = layers.stack.pop()
     for key, entry in layer.items():

@@ -17,7 +17,7 @@ from pydantic import BaseModel
 from novacron.component import Component, Criticality, Health, HealthDepth, HealthState, Phase
 from novacron.config.loaded import LoadedConfiguration, digest_of
 from novacron.config.loading import load
-from novacron.config.options import usual_file
+from novacron.config.options import default_files
 from novacron.data_directory import DataDirectory
 from novacron.durable import DANGLING_LINK_REMEDY, dangling_link, make_directory
 from novacron.errors import (
@@ -78,28 +78,32 @@ class RestoredConfigurationError(ConfigError, ConflictError):
     code = "config.restored"
 
 
-def changes(old: LoadedConfiguration, new: LoadedConfiguration) -> list[Change]:
+def diff_configurations(old: LoadedConfiguration, new: LoadedConfiguration) -> list[Change]:
     """Return the keys that differ between two configurations, in schema order."""
     if old.digest == new.digest:
         return []
     from novacron.config import keys
-    from novacron.config.explain import safe
+    from novacron.config.explain import redact_value
 
     found = []
     for key in keys.all_keys().values():
         value_in = attrgetter(key.name)
         before, after = value_in(old.settings), value_in(new.settings)
         if before != after:
-            found.append(Change(key.name, safe(key, before), safe(key, after), key.reloadable))
+            found.append(
+                Change(
+                    key.name, redact_value(key, before), redact_value(key, after), key.reloadable
+                )
+            )
     return found
 
 
-def merged(
+def apply_changes(
     old: LoadedConfiguration, new: LoadedConfiguration, keys: Iterable[str]
 ) -> LoadedConfiguration:
     """Return the configuration after a reload from *old* to *new* that applied only *keys*. Every
     other changed key keeps its old value and source."""
-    kept = {change.key for change in changes(old, new)}.difference(keys)
+    kept = {change.key for change in diff_configurations(old, new)}.difference(keys)
     if not kept:
         return new
 
@@ -131,16 +135,16 @@ class Configuration(Component):
     def __init__(self, loaded: LoadedConfiguration, data: DataDirectory) -> None:
         self.loaded = loaded
         self.data = data
-        self.not_in_force: Sequence[str] = ()
+        self.unapplied_changes: Sequence[str] = ()
         """One message for each change that the last reload did not apply."""
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Create the missing parts of the data directory with mode 0700, or raise ConfigError."""
         # Nine stat calls take microseconds; use a thread only if there is work to do.
-        if not all(_is_private(path) for path in self._skeleton()[1:]):
-            await trio.to_thread.run_sync(self._make_skeleton)
-        self._warn()
-        for path, reason in (await self._differing()).items():
+        if not all(_is_private(path) for path in self._required_directories()[1:]):
+            await trio.to_thread.run_sync(self._create_directories)
+        self._log_warnings()
+        for path, reason in (await self._changed_files()).items():
             log.warning(
                 "a configuration file changed during startup; using the version that was read first",
                 extra={"file": path, "reason": reason},
@@ -153,9 +157,9 @@ class Configuration(Component):
         """Report healthy; a deep check also notes files that changed since they were loaded."""
         if depth is HealthDepth.SHALLOW or not self.loaded.files:
             return Health(HealthState.HEALTHY)
-        differing = await self._differing()
+        differing = await self._changed_files()
         if not differing:
-            message = "; ".join(self.not_in_force)
+            message = "; ".join(self.unapplied_changes)
             return Health(HealthState.HEALTHY, message, {"digest": self.loaded.digest})
         return Health(
             HealthState.HEALTHY,
@@ -180,7 +184,7 @@ class Configuration(Component):
                 remedy="correct the configuration files and restart without --last-known-good",
             )
         # A node that started without a file picks up one that was created since.
-        files = self.loaded.files or usual_file(os.F_OK)
+        files = self.loaded.files or default_files(os.F_OK)
         with trio.move_on_after(READ_TIMEOUT_SECONDS):
             return await trio.to_thread.run_sync(
                 load, files, inputs.overrides, inputs.environ, abandon_on_cancel=True
@@ -196,13 +200,13 @@ class Configuration(Component):
     def adopt(self, loaded: LoadedConfiguration) -> None:
         """Make *loaded* the running configuration, which health checks compare the files with."""
         self.loaded = loaded
-        self._warn()
+        self._log_warnings()
 
-    def _warn(self) -> None:
+    def _log_warnings(self) -> None:
         for warning in self.loaded.warnings:
             log.warning("%s", warning)
 
-    def _skeleton(self) -> list[Path]:
+    def _required_directories(self) -> list[Path]:
         data = self.data
         return [
             data.root,
@@ -216,8 +220,8 @@ class Configuration(Component):
             data.quarantine_area,
         ]
 
-    def _make_skeleton(self) -> None:
-        for number, path in enumerate(self._skeleton()):
+    def _create_directories(self) -> None:
+        for number, path in enumerate(self._required_directories()):
             try:
                 if number == 0:
                     # Parent directories are shared; only the node's own are private.
@@ -233,13 +237,13 @@ class Configuration(Component):
             except OSError as exc:
                 raise _directory_error(path, exc) from exc
 
-    async def _differing(self) -> Mapping[str, str]:
+    async def _changed_files(self) -> Mapping[str, str]:
         """Return the configuration files that changed since loading, each with a reason."""
         if not self.loaded.files:
             return {}
-        return await trio.to_thread.run_sync(self._differing_now)
+        return await trio.to_thread.run_sync(self._changed_files_blocking)
 
-    def _differing_now(self) -> Mapping[str, str]:
+    def _changed_files_blocking(self) -> Mapping[str, str]:
         from novacron.config.errors import ConfigUnreadableError
         from novacron.config.files import digest_of_file
 

@@ -53,30 +53,30 @@ def excerpt(text: str, line: int, column: int) -> str:
     return f"{gutter}{cut}\n{' ' * (len(gutter) + min(max(0, column - 1 - start), 100))}^"
 
 
-def plain(node: Node) -> Any:
+def to_python(node: Node) -> Any:
     """Convert a parsed tree to plain values, dropping the positions."""
     if isinstance(node.value, dict):
-        return {name: plain(child) for name, child in node.value.items()}
+        return {name: to_python(child) for name, child in node.value.items()}
     if isinstance(node.value, list):
-        return [plain(child) for child in node.value]
+        return [to_python(child) for child in node.value]
     return node.value
 
 
-def height(node: Node) -> int:
+def tree_height(node: Node) -> int:
     if isinstance(node.value, dict):
-        return 1 + max(map(height, node.value.values()), default=0)
+        return 1 + max(map(tree_height, node.value.values()), default=0)
     if isinstance(node.value, list):
-        return 1 + max(map(height, node.value), default=0)
+        return 1 + max(map(tree_height, node.value), default=0)
     return 1
 
 
-class Builder:
+class TreeBuilder:
     """Builds a document tree and enforces the limits, for both the YAML and JSON readers."""
 
     def __init__(self) -> None:
         self.nodes = 0
 
-    def count(self, amount: int, line: int, column: int) -> None:
+    def count_nodes(self, amount: int, line: int, column: int) -> None:
         self.nodes += amount
         if self.nodes > MAX_NODES:
             raise DocumentError(
@@ -89,7 +89,7 @@ class Builder:
             raise DocumentError(f"nested deeper than {MAX_DEPTH} levels", line, column)
 
     @staticmethod
-    def text(value: str, line: int, column: int) -> str:
+    def join_surrogates(value: str, line: int, column: int) -> str:
         r"""Join the UTF-16 surrogate pairs in *value*; raise DocumentError for an unpaired one."""
         if value.isascii():
             return value
@@ -142,16 +142,16 @@ def parse_json(text: str) -> Node:
         raise DocumentError(message, error.lineno, error.colno) from None
     except RecursionError:
         raise DocumentError(f"nested deeper than {MAX_DEPTH} levels") from None
-    builder = Builder()
+    builder = TreeBuilder()
     tokens = (
         Node(match[0], number, match.start() + 1)
         for number, line in enumerate(text.split("\n"), 1)
         for match in re.finditer(r'"(?:[^"\\]|\\.)*+"|[][{}]|[-+.\w]+', line)
     )
 
-    def node(token: Node, depth: int) -> Node:
+    def parse_node(token: Node, depth: int) -> Node:
         word, *place = token
-        builder.count(1, *place)
+        builder.count_nodes(1, *place)
         builder.check_depth(depth, *place)
         if word in ("NaN", "Infinity", "-Infinity"):
             raise DocumentError(_JSON_FAULTS["Expecting value"], *place)
@@ -161,11 +161,15 @@ def parse_json(text: str) -> Node:
         value: Any = {}
         if word == "{":
             for key in members:
-                builder.add(value, node(key, depth).value, key, node(next(tokens), depth + 1))
+                builder.add(
+                    value, parse_node(key, depth).value, key, parse_node(next(tokens), depth + 1)
+                )
         elif word == "[":
-            value = [node(member, depth + 1) for member in members]
+            value = [parse_node(member, depth + 1) for member in members]
         else:
             value = json.loads(word)
-        return Node(builder.text(value, *place) if isinstance(value, str) else value, *place)
+        return Node(
+            builder.join_surrogates(value, *place) if isinstance(value, str) else value, *place
+        )
 
-    return node(next(tokens), 1)
+    return parse_node(next(tokens), 1)

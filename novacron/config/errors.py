@@ -50,12 +50,14 @@ class ConfigInvalidError(ConfigError, InvalidError):
         alone = len(self.problems) == 1
         super().__init__(
             "the configuration is invalid",
-            why=str(first) if alone else f"{len(self.problems)} problems\n{self._listing()}",
+            why=str(first)
+            if alone
+            else f"{len(self.problems)} problems\n{self._format_problems()}",
             remedy="correct the configuration and try again; `novacron config check` validates it without starting, `novacron config explain KEY` shows a key's accepted values",
             key=first.key if alone else "",
         )
 
-    def _listing(self) -> str:
+    def _format_problems(self) -> str:
         """Format the problems as a numbered list, with excerpts indented below."""
         return "\n".join(
             f"  {number}. {problem}".replace("\n", "\n     ")
@@ -72,7 +74,7 @@ class ConfigUnreadableError(ConfigError, InvalidError):
     code = "config.unreadable"
 
 
-def nearest(word: str, known: Iterable[str]) -> str:
+def closest_match(word: str, known: Iterable[str]) -> str:
     """Return the entry of *known* that is most similar to *word*, or ""."""
     import difflib  # Imported only on errors.
 

@@ -8,7 +8,7 @@ from functools import reduce
 from typing import Any
 
 from novacron.config import keys
-from novacron.config.errors import nearest
+from novacron.config.errors import closest_match
 from novacron.config.keys import Key
 from novacron.config.loaded import LoadedConfiguration, as_plain
 from novacron.config.provenance import Path
@@ -50,14 +50,14 @@ def find_key(name: str) -> tuple[Path, Key]:
         raise UnknownKeyError(
             f"{name} is a section, not a key", remedy="use one of its keys: " + ", ".join(inside)
         )
-    guess = nearest(name, (key.name for key in keys.all_keys().values()))
+    guess = closest_match(name, (key.name for key in keys.all_keys().values()))
     raise UnknownKeyError(
         f"unknown configuration key {name}",
         remedy=f"did you mean {guess}?" if guess else "`novacron config show` lists all keys",
     )
 
 
-def safe(key: Key, value: Any) -> Any:
+def redact_value(key: Key, value: Any) -> Any:
     """Return *value* for display, hiding it if *key* takes a secret reference and it is not one."""
     if key.reference and value is not None:
         text = str(value)
@@ -74,8 +74,8 @@ def explain(loaded: LoadedConfiguration, name: str) -> Explanation:
     short = [short for short, target in keys.SHORT_VARIABLES.items() if target == name]
     return Explanation(
         key=name,
-        value=safe(key, loaded.value(name)),
-        default=safe(key, key.default if path == key.path else None),
+        value=redact_value(key, loaded.value(name)),
+        default=redact_value(key, key.default if path == key.path else None),
         source=str(loaded.source(name)),
         meaning=key.meaning,
         accepted=keys.accepted_at(key, path),
@@ -95,7 +95,7 @@ def differing_values(loaded: LoadedConfiguration, running: Mapping[str, Any]) ->
             continue  # The node runs a different release.
         # Both refer to the same data directory, however it is spelt.
         if key.name != "system.data_dir" and value != as_plain(loaded.value(key.name)):
-            found[key.name] = safe(key, value)
+            found[key.name] = redact_value(key, value)
     return found
 
 
@@ -106,5 +106,5 @@ def redact(values: dict[str, Any]) -> dict[str, Any]:
             where = values
             for name in key.path[:-1]:
                 where = where[name]
-            where[key.path[-1]] = safe(key, where[key.path[-1]])
+            where[key.path[-1]] = redact_value(key, where[key.path[-1]])
     return values

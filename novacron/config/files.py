@@ -69,10 +69,10 @@ def parse_file(path: Path, data: bytes) -> Node | Problem:
         return Problem("", source._replace(line=line), message)
     try:
         root = _parse(path, text)
-        if not isinstance(root.value, dict | None) and _other_format(text):
+        if not isinstance(root.value, dict | None) and _guess_format(text):
             raise DocumentError("")
     except DocumentError as error:
-        if other := _other_format(text):
+        if other := _guess_format(text):
             message = (
                 f"this is {other}, but the configuration must be YAML or JSON; write it like this:"
             )
@@ -88,7 +88,7 @@ def parse_file(path: Path, data: bytes) -> Node | Problem:
     return root
 
 
-def _other_format(text: str) -> str:
+def _guess_format(text: str) -> str:
     """Guess the format of a file that is neither YAML nor JSON from its first significant line."""
     lines = (line.strip() for line in text.splitlines())
     first = next((line for line in lines if line and line[0] not in "#;"), "")

@@ -78,7 +78,7 @@ class Key:
         return self.field.get_default(call_default_factory=True)
 
 
-COUNTED = {
+UNIT_HINTS = {
     "seconds": " of seconds (or 90s, 5m)",
     "days": " of days",
     "bytes": " of bytes (or 64MiB)",
@@ -86,7 +86,7 @@ COUNTED = {
 }
 
 
-def _number_words(noun: str, metadata: tuple[Any, ...]) -> str:
+def _describe_number(noun: str, metadata: tuple[Any, ...]) -> str:
     low = high = step = ""
     for item in metadata:
         if (value := getattr(item, "multiple_of", None)) is not None:
@@ -134,8 +134,8 @@ def shape_of(annotation: Any, metadata: tuple[Any, ...] = ()) -> Shape:
     if annotation is bool:
         return Shape("bool", words="true or false")
     if annotation in (int, float):
-        noun = ("a whole number" if annotation is int else "a number") + COUNTED.get(kind, "")
-        return Shape(annotation.__name__, words=_number_words(noun, metadata), kind=kind)
+        noun = ("a whole number" if annotation is int else "a number") + UNIT_HINTS.get(kind, "")
+        return Shape(annotation.__name__, words=_describe_number(noun, metadata), kind=kind)
     pattern = next((m.pattern for m in metadata if getattr(m, "pattern", None)), None)
     return Shape("str", words=f"text that matches {pattern}" if pattern else "text", kind=kind)
 
@@ -186,17 +186,17 @@ _TRUE = frozenset({"true", "yes", "on", "1"})
 _FALSE = frozenset({"false", "no", "off", "0"})
 
 
-def natural(value: Any, shape: Shape) -> Any:
+def coerce_value(value: Any, shape: Shape) -> Any:
     """Convert a human-friendly value such as ``INFO``, ``60s``, ``64MiB`` or ``$HOME/node``.
     Anything else is returned unchanged, for validation to check."""
     if shape.item is not None and isinstance(value, list | tuple):
-        return tuple(natural(item, shape.item) for item in value)
+        return tuple(coerce_value(item, shape.item) for item in value)
     if shape.item is not None and isinstance(value, dict):
-        return {name: natural(item, shape.item) for name, item in value.items()}
+        return {name: coerce_value(item, shape.item) for name, item in value.items()}
     if shape.base == "int" and isinstance(value, float) and value.is_integer():
         return int(value)  # Some programs write every number as a float.
     if shape.base == "choice" and isinstance(value, bool):
-        return _choice("true" if value else "false", shape) or value
+        return _parse_choice("true" if value else "false", shape) or value
     if not isinstance(value, str):
         return value
     if shape.base == "list":
@@ -205,20 +205,20 @@ def natural(value: Any, shape: Shape) -> Any:
     if shape.base == "bool":
         return True if lowered in _TRUE else False if lowered in _FALSE else value
     if shape.base == "choice":
-        return _choice(lowered, shape) or value
+        return _parse_choice(lowered, shape) or value
     if shape.base in ("int", "float"):
-        return _number(value, shape)
-    return _expanded(value, shape.kind) if shape.kind in ("path", "reference") else value
+        return _parse_number(value, shape)
+    return _expand_path(value, shape.kind) if shape.kind in ("path", "reference") else value
 
 
-def _choice(word: str, shape: Shape) -> str | None:
+def _parse_choice(word: str, shape: Shape) -> str | None:
     if word not in shape.choices:
         # YAML 1.1, and so many editors, treat on and off as booleans.
         word = "on" if word in _TRUE else "off" if word in _FALSE else word
     return word if word in shape.choices else None
 
 
-def _number(value: str, shape: Shape) -> Any:
+def _parse_number(value: str, shape: Shape) -> Any:
     """Parse *value* as a number with an optional unit; return it unchanged if that fails."""
     plain = value.strip()
     # int() and float() also accept 1_000 and non-ASCII digits, and are slow on long input.
@@ -229,18 +229,18 @@ def _number(value: str, shape: Shape) -> Any:
     found: float | None = None
     match shape.kind:
         case "seconds":
-            found = text.seconds(plain)
+            found = text.parse_duration(plain)
         case "days":
-            seconds = text.seconds(plain)
+            seconds = text.parse_duration(plain)
             found = None if seconds is None or seconds % 86400 else int(seconds / 86400)
         case "bytes":
-            found = text.size(plain)
+            found = text.parse_size(plain)
         case "rate":
-            found = text.rate(plain)
+            found = text.parse_rate(plain)
     return value if found is None else found
 
 
-def _expanded(value: str, kind: str) -> str:
+def _expand_path(value: str, kind: str) -> str:
     """Expand ``~`` and ``$NAME`` in a path or ``file:`` reference; unset variables remain."""
     scheme, path = ("", value) if kind == "path" else ("file:", value.removeprefix("file:"))
     if not value.startswith(scheme):
@@ -258,19 +258,19 @@ def from_text(value: str, shape: Shape) -> Any:
         return None
     if shape.base == "map":
         return _map_from_text(value, shape.item or Shape("str"))
-    return natural(value, shape)
+    return coerce_value(value, shape)
 
 
 def _list_from_text(value: str, item: Shape) -> Any:
     if value.startswith("["):
-        found = _json(value)
+        found = _try_parse_json(value)
         if found is not value:
             return found
-        value = _without_brackets(value)
+        value = _strip_brackets(value)
     return tuple(from_text(part, item) for part in value.split(",") if part.strip())
 
 
-def _without_brackets(value: str) -> str:
+def _strip_brackets(value: str) -> str:
     """Strip the brackets of a list such as ``[a:1, b:2]``, but not those of an IPv6 address."""
     inner = value[1:-1]
     # A URL with a port has two colons as well.
@@ -286,7 +286,7 @@ def _without_brackets(value: str) -> str:
 
 def _map_from_text(value: str, item: Shape) -> Any:
     if value.startswith("{"):
-        return _json(value)
+        return _try_parse_json(value)
     pairs = [part.strip() for part in value.split(",") if part.strip()]
     if not all("=" in pair for pair in pairs):
         return value
@@ -294,7 +294,7 @@ def _map_from_text(value: str, item: Shape) -> Any:
     return {name.strip(): from_text(value, item) for name, value in split}
 
 
-def _json(value: str) -> Any:
+def _try_parse_json(value: str) -> Any:
     try:
         return json.loads(value)
     except (ValueError, RecursionError):

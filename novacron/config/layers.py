@@ -13,8 +13,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from novacron.config import keys
-from novacron.config.documents import Node, plain
-from novacron.config.errors import Problem, nearest
+from novacron.config.documents import Node, to_python
+from novacron.config.errors import Problem, closest_match
 from novacron.config.profiles import PROFILES
 from novacron.config.provenance import Entry, Override, Path, Source
 
@@ -28,7 +28,7 @@ class Layers:
         self.stack: list[Layer] = []
         self.problems: list[Problem] = []
         self._ignored: list[Problem] = []
-        self._idle_variables: list[Problem] = []
+        self._unknown_variables: list[Problem] = []
 
     def add_file(self, path: pathlib.Path) -> str:
         """Add a file as a layer and return its SHA-256. Raises ConfigUnreadableError."""
@@ -40,7 +40,7 @@ class Layers:
         if isinstance(root, Problem):
             self.problems.append(root)
         elif isinstance(root.value, dict):
-            self._descend(root, (), Source("file", str(path)))
+            self._add_tree(root, (), Source("file", str(path)))
         elif root.value is not None:
             message = (
                 "a mapping of sections is expected, such as “api:” with its keys indented below it"
@@ -51,7 +51,7 @@ class Layers:
     def add_copy(self, values: Mapping[str, Any], name: str) -> None:
         """Add a node's stored configuration *values* as a layer; they may be from another release."""
         self.stack.append({})
-        self._descend(_tree(values), (), Source("restored", name))
+        self._add_tree(_to_tree(values), (), Source("restored", name))
 
     def add_environment(self, environ: Mapping[str, str], *, warn: bool = True) -> None:
         """Add the ``NOVACRON_…`` variables as a layer. Unknown ones only cause a warning, since
@@ -60,11 +60,11 @@ class Layers:
         names = {name for name in environ if name.startswith(keys.PREFIX)} - keys.OTHER_VARIABLES
         # Short names first, so that long names can be checked against them.
         for name in sorted(names, key=lambda name: (name not in keys.SHORT_VARIABLES, name)):
-            source, path = Source("environment", name), tuple(_parts(name))
+            source, path = Source("environment", name), tuple(_split_key(name))
             key = keys.find(path)
             if key is None or not all(path):
                 if warn:
-                    self._idle_variables.append(_unknown_variable(name, source))
+                    self._unknown_variables.append(_unknown_variable(name, source))
                 continue
             value = keys.from_text(environ[name], keys.shape_at(key, path))
             before = self.stack[-1].get(path)
@@ -73,7 +73,7 @@ class Layers:
                 self.problems.append(
                     Problem(".".join(path), source, message, "one of the two variables")
                 )
-            self._put(key, path, value, source)
+            self._set_entry(key, path, value, source)
 
     def add_overrides(self, overrides: Mapping[str, Any] | Iterable[Override]) -> None:
         """Add the command line. A later flag wins over an earlier one."""
@@ -85,11 +85,11 @@ class Layers:
             if key := keys.find(path):
                 if isinstance(value, str):
                     value = keys.from_text(value, keys.shape_at(key, path))
-                self._put(key, path, value, source)
+                self._set_entry(key, path, value, source)
             elif path in keys.sections():
                 self.problems.append(Problem(name, source, "is a section", "one of its keys"))
             else:
-                self._unknown(path, source)
+                self._report_unknown_key(path, source)
 
     def profile(self) -> Layer:
         """Return the profile of the configured network mode as a layer."""
@@ -113,41 +113,41 @@ class Layers:
         named = [
             entry.value for path, entry in entries if (key := keys.find(path)) and key.reference
         ]
-        idle = [one for one in self._idle_variables if f"env:{one.source.name}" not in named]
+        idle = [one for one in self._unknown_variables if f"env:{one.source.name}" not in named]
         return self._ignored + idle
 
-    def _descend(self, node: Node, prefix: Path, source: Source) -> None:
+    def _add_tree(self, node: Node, prefix: Path, source: Source) -> None:
         for name, child in node.value.items():
             path = (*prefix, name)
             place = source._replace(line=child.line, column=child.column)
             key = keys.find(path)
             is_map = key is not None and path == key.path and key.shape.base == "map"
             if isinstance(child.value, dict) and (is_map or path in keys.sections()):
-                self._descend(child, path, source)
+                self._add_tree(child, path, source)
             elif key is not None:
-                self._put(key, path, plain(child), place)
+                self._set_entry(key, path, to_python(child), place)
             elif path not in keys.sections():
-                meant = (*prefix, *_parts(name))
+                meant = (*prefix, *_split_key(name))
                 if len(meant) > len(path) and keys.find(meant) is not None:
-                    self.problems.append(_not_nested(meant, path, child, place))
+                    self.problems.append(_dotted_key_problem(meant, path, child, place))
                 else:
-                    self._unknown(meant, place)
+                    self._report_unknown_key(meant, place)
             elif child.value is not None:
                 accepted = "a mapping of its keys"
                 if isinstance(child.value, str) and ":" in child.value:
                     accepted += ", with a space after each colon"
                 self.problems.append(Problem(".".join(path), place, "is a section", accepted))
 
-    def _put(self, key: keys.Key, path: Path, value: Any, source: Source) -> None:
+    def _set_entry(self, key: keys.Key, path: Path, value: Any, source: Source) -> None:
         """Set *value* in the top layer; maps are set entry by entry so that layers merge by name."""
-        value = keys.natural(value, keys.shape_at(key, path))
+        value = keys.coerce_value(value, keys.shape_at(key, path))
         if path == key.path and key.shape.base == "map" and isinstance(value, dict | None):
             for name, item in (value or {}).items():
                 self.stack[-1][(*path, name)] = Entry(item, source)
         else:
             self.stack[-1][path] = Entry(value, source)
 
-    def _unknown(self, path: Path, source: Source) -> None:
+    def _report_unknown_key(self, path: Path, source: Source) -> None:
         """Report an unknown key: a warning if it is from another release, otherwise an error."""
         name = ".".join(path)
         if name in keys.RETIRED or source.layer == "restored":
@@ -157,15 +157,15 @@ class Layers:
             self.problems.append(unknown_key(path, source))
 
 
-def _tree(value: Any) -> Node:
+def _to_tree(value: Any) -> Node:
     if isinstance(value, Mapping):
-        value = {str(key): _tree(item) for key, item in value.items()}
+        value = {str(key): _to_tree(item) for key, item in value.items()}
     elif isinstance(value, list | tuple):
-        value = [_tree(item) for item in value]
+        value = [_to_tree(item) for item in value]
     return Node(value, 0, 0)
 
 
-def _parts(name: str) -> list[str]:
+def _split_key(name: str) -> list[str]:
     """Split a dotted key or a variable name such as ``NOVACRON_API__PORT`` into its parts."""
     if name.startswith(keys.PREFIX):
         short = keys.SHORT_VARIABLES.get(name)
@@ -173,10 +173,10 @@ def _parts(name: str) -> list[str]:
     return name.split(".")
 
 
-def _not_nested(meant: Path, written: Path, node: Node, place: Source) -> Problem:
+def _dotted_key_problem(meant: Path, written: Path, node: Node, place: Source) -> Problem:
     """Return the error for a dotted key in a file, showing how to nest it instead."""
     key = keys.find(meant)
-    value = plain(node)
+    value = to_python(node)
     if isinstance(value, dict | list) or (key is not None and key.reference):
         value = "…"  # Too long to repeat, or a secret by mistake.
     text = json.dumps(value, ensure_ascii=False)
@@ -201,11 +201,11 @@ def unknown_key(path: Path, source: Source) -> Problem:
     siblings = [key.path for key in keys.all_keys().values()]
     siblings += [section for section in keys.sections() if section]
     here = [p[-1] for p in siblings if p[:-1] == path[:-1]]
-    guess = nearest(path[-1], here)
+    guess = closest_match(path[-1], here)
     if guess:
         guess = ".".join((*path[:-1], guess))
     else:
-        guess = nearest(name, (".".join(p) for p in siblings))
+        guess = closest_match(name, (".".join(p) for p in siblings))
         if not guess:
             # The right key in the wrong section is the other common mistake.
             guess = next((".".join(p) for p in siblings if p[-1] == path[-1]), "")
@@ -218,5 +218,5 @@ def _unknown_variable(name: str, source: Source) -> Problem:
         "",
         source,
         "the variable matches no configuration key and is ignored",
-        nearest=nearest(name, known),
+        nearest=closest_match(name, known),
     )

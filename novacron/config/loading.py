@@ -37,30 +37,30 @@ def load(
     overrides = dict(overrides) if isinstance(overrides, Mapping) else tuple(overrides)
     relevant = {name: text for name, text in environ.items() if name.startswith("NOVACRON_")}
     given = files or overrides or relevant
-    if not given and not (with_cluster_settings and _cluster_settings_in(None)):
+    if not given and not (with_cluster_settings and _find_cluster_settings(None)):
         # The common case: nothing to read or validate (a test validates the defaults).
         settings = Settings.model_construct()
         return LoadedConfiguration(settings, digest_of(settings))
     from novacron.config.layers import Layers
-    from novacron.config.validation import validated
+    from novacron.config.validation import build_configuration
 
     layers = Layers()
     paths = tuple(Path(file).absolute() for file in files)
     digests = []
     for path in paths:
-        with rights.reading(path):
+        with rights.as_reader(path):
             digests.append(layers.add_file(path))
     layers.add_environment(relevant)
     layers.add_overrides(overrides)
     data_dir = layers.merged({}).get(("system", "data_dir"))
-    if with_cluster_settings and (found := _cluster_settings_in(data_dir and data_dir.value)):
-        cluster_settings.add_below(layers, found)
-    return validated(layers, layers.profile())._replace(
+    if with_cluster_settings and (found := _find_cluster_settings(data_dir and data_dir.value)):
+        cluster_settings.add_lowest_layer(layers, found)
+    return build_configuration(layers, layers.profile())._replace(
         files=paths, file_digests=tuple(digests), inputs=Inputs(overrides, relevant)
     )
 
 
-def _cluster_settings_in(data_dir: object) -> Path | None:
+def _find_cluster_settings(data_dir: object) -> Path | None:
     """Return the cluster settings file, if it exists. *data_dir* is not validated yet."""
     if not isinstance(data_dir, str | os.PathLike | None):
         return None
@@ -83,22 +83,22 @@ def restore(
     *environ* still take precedence. Raises ConfigInvalidError if the copy is corrupt.
     """
     from novacron.config.layers import Layers
-    from novacron.config.validation import validated
+    from novacron.config.validation import build_configuration
 
     layers = Layers()
-    layers.add_copy(_changed(copy, as_plain(Settings.model_construct())), name)
+    layers.add_copy(_without_defaults(copy, as_plain(Settings.model_construct())), name)
     layers.add_environment(environ or {}, warn=False)
     layers.add_overrides(overrides)
-    return validated(layers, {})
+    return build_configuration(layers, {})
 
 
-def _changed(copy: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
+def _without_defaults(copy: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
     """Return the non-default part of *copy*; validating all of it would take ten times as long."""
     found = {}
     for name, value in copy.items():
         default = defaults.get(name)
         if isinstance(value, Mapping) and isinstance(default, Mapping) and default:
-            value = _changed(value, default)
+            value = _without_defaults(value, default)
             if not value:
                 continue
         elif name in defaults and value == default and type(value) is type(default):

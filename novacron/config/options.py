@@ -47,7 +47,7 @@ def add_configuration_options(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         dest="settings",
-        type=_setting,
+        type=_parse_override,
         metavar="KEY=VALUE",
         help="set one key, e.g. --set api.port=0; repeatable. Use a reference for secrets, never the secret itself",
     )
@@ -56,7 +56,7 @@ def add_configuration_options(parser: argparse.ArgumentParser) -> None:
         group.add_argument(flag, metavar=value, help=f"short for --set {key}={value}")
 
 
-def _setting(text: str) -> Override:
+def _parse_override(text: str) -> Override:
     key, equals, value = text.partition("=")
     if not equals or not key.strip():
         raise argparse.ArgumentTypeError("expected KEY=VALUE, for example api.port=0")
@@ -86,11 +86,11 @@ def load_from(
     :func:`novacron.config.load`.
     """
     environ = os.environ if environ is None else environ
-    files = named_files(args, environ) or usual_file(os.F_OK)
+    files = named_files(args, environ) or default_files(os.F_OK)
     return load(files, overrides_from(args), environ, with_cluster_settings=with_cluster_settings)
 
 
-def load_beside_node(args: argparse.Namespace) -> LoadedConfiguration:
+def load_for_command(args: argparse.Namespace) -> LoadedConfiguration:
     """Load a CLI command's configuration, preferring the running node's unless files are named.
 
     Otherwise it behaves, and raises, like :func:`load_from`.
@@ -103,7 +103,7 @@ def load_beside_node(args: argparse.Namespace) -> LoadedConfiguration:
             here = Override("system.data_dir", str(root), "the running node")
             return restore(copy, (*overrides_from(args), here), "the running node", os.environ)
     # A file that only the node can read must not prevent others from calling its API.
-    files = named_files(args, os.environ) or usual_file(os.R_OK)
+    files = named_files(args, os.environ) or default_files(os.R_OK)
     return load(files, overrides_from(args), os.environ)
 
 
@@ -141,12 +141,12 @@ def user_directory() -> str:
     return own if os.path.isabs(own) else os.path.join(os.path.expanduser("~"), ".config")
 
 
-def usual_file(access: int) -> tuple[str, ...]:
+def default_files(access: int) -> tuple[str, ...]:
     """Return the default configuration file, if any: the user's, else the system's. Files that fail
     :func:`os.access` with *access* are skipped."""
     own = os.path.join(user_directory(), "novacron", "novacron.yaml")
     for path in (own, installation.CONFIGURATION_FILE):
-        with rights.reading(path):
+        with rights.as_reader(path):
             if os.access(path, access):
                 return (path,)
     return ()
@@ -164,7 +164,7 @@ def find_data_directory(args: argparse.Namespace, environ: Mapping[str, str]) ->
             loaded = load_from(args, environ, with_cluster_settings=False)
         return data_directory_for(loaded.settings).root
     except ConfigError:
-        files = named_files(args, environ) or usual_file(os.F_OK)
+        files = named_files(args, environ) or default_files(os.F_OK)
         if files == (installation.CONFIGURATION_FILE,) and installation.is_installed():
             return installation.DATA_DIRECTORY
         return Path(default_data_dir())

@@ -29,7 +29,7 @@ def as_yaml(value: Any) -> str:
     return json.dumps(as_plain(value), ensure_ascii=False)
 
 
-def _comment(text: str, indent: str) -> list[str]:
+def _comment_lines(text: str, indent: str) -> list[str]:
     lines = textwrap.wrap(
         " ".join(text.split()), 94 - len(indent), break_long_words=False, break_on_hyphens=False
     )
@@ -57,13 +57,13 @@ def default_yaml() -> str:
             if opened[: depth + 1] != section[: depth + 1]:
                 indent = "  " * depth
                 lines.append("")
-                lines.extend(_comment(_section_doc(section[: depth + 1]), indent))
+                lines.extend(_comment_lines(_section_doc(section[: depth + 1]), indent))
                 lines.append(f"{indent}{section[depth]}:")
         opened = section
         indent = "  " * len(section)
         reload = " Reloadable with SIGHUP." if key.reloadable else ""
-        lines.extend(_comment(f"{key.meaning}{reload}", indent))
-        lines.extend(_comment(f"Accepts {key.accepted}.", indent))
+        lines.extend(_comment_lines(f"{key.meaning}{reload}", indent))
+        lines.extend(_comment_lines(f"Accepts {key.accepted}.", indent))
         lines.append(f"{indent}{key.path[-1]}: {as_yaml(key.default)}")
     return "\n".join(lines) + "\n"
 
@@ -93,7 +93,7 @@ def reference_markdown() -> str:
                 lines += ["", f"### {'.'.join(section)}", "", _section_doc(section)]
             lines += ["", "| key | default | accepts | meaning |", "|---|---|---|---|"]
             opened = section
-        lines.append(_row(key))
+        lines.append(_table_row(key))
     lines += [
         "",
         "## Profiles",
@@ -111,7 +111,7 @@ def reference_markdown() -> str:
     return "\n".join(lines) + "\n"
 
 
-def _row(key: Key) -> str:
+def _table_row(key: Key) -> str:
     def cell(text: str) -> str:
         return text.replace("|", "\\|")
 
@@ -136,12 +136,12 @@ def json_schema() -> dict[str, Any]:
             place = (schema["$defs"][section] if section else place)["properties"][name]
         if key.shape.item is not None and key.shape.base == "map":
             place = place["additionalProperties"]
-        if (key.shape.item or key.shape).kind in keys.COUNTED:
+        if (key.shape.item or key.shape).kind in keys.UNIT_HINTS:
             place["type"] = [place["type"], "string"]  # With a unit.
     return schema
 
 
-def generated(root: Path) -> dict[Path, str]:
+def generated_files(root: Path) -> dict[Path, str]:
     """Return the content of each generated file, by its path under the repository *root*."""
     return {
         root / "configs" / "default.yaml": default_yaml(),
@@ -150,5 +150,5 @@ def generated(root: Path) -> dict[Path, str]:
 
 
 if __name__ == "__main__":
-    for path, text in generated(Path(__file__).parents[2]).items():
+    for path, text in generated_files(Path(__file__).parents[2]).items():
         path.write_text(text, encoding="utf-8")

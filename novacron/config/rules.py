@@ -14,25 +14,25 @@ from novacron.config.layers import Layer
 from novacron.config.provenance import DEFAULT
 from novacron.config.schema import URL, AlertSettings, ApiSettings, Settings
 
-Broken = Callable[[tuple[str, ...], str, str], None]
+ReportViolation = Callable[[tuple[str, ...], str, str], None]
 """Reports a violated rule: its keys, the error, and the accepted values."""
 
-_WINDOW_CHUNKS = 4
+_MIN_WINDOW_CHUNKS = 4
 """With fewer chunks in a window, streams wait for each other's acknowledgements."""
 
 
-def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
+def check_rules(settings: Settings, merged: Layer) -> list[Problem]:
     """Return all cross-key rule violations, each reported at a key that was explicitly set."""
     problems: list[Problem] = []
 
-    def broken(names: tuple[str, ...], message: str, accepted: str) -> None:
+    def report(names: tuple[str, ...], message: str, accepted: str) -> None:
         key = next((name for name in names if tuple(name.split(".")) in merged), names[0])
         entry = merged.get(tuple(key.split(".")))
         problems.append(Problem(key, entry.source if entry else DEFAULT, message, accepted))
 
     security = settings.security
     if security.renew_before_days >= security.certificate_days:
-        broken(
+        report(
             ("security.renew_before_days", "security.certificate_days"),
             f"a certificate valid for {security.certificate_days} days would be renewed constantly, since renewal starts {security.renew_before_days} days before expiry",
             "security.renew_before_days less than security.certificate_days",
@@ -45,7 +45,7 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
     if any(files.values()) and not all(files.values()):
         missing = [name for name, value in files.items() if not value]
         given = tuple(name for name, value in files.items() if value)
-        broken(
+        report(
             given,
             f"{' and '.join(missing)} {'is' if len(missing) == 1 else 'are'} not set",
             "all of " + ", ".join(files) + ", or none",
@@ -54,19 +54,19 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
     boot = settings.boot
     for phase in ("pre_init", "core", "services", "post_init"):
         if getattr(boot.deadlines, phase) > boot.deadlines.total:
-            broken(
+            report(
                 (f"boot.deadlines.{phase}", "boot.deadlines.total"),
                 f"exceeds the deadline of the whole boot ({boot.deadlines.total:g} s)",
                 "at most boot.deadlines.total",
             )
     if boot.retry.delay > boot.retry.max_delay:
-        broken(
+        report(
             ("boot.retry.delay", "boot.retry.max_delay"),
             f"the initial delay exceeds the maximum delay ({boot.retry.max_delay:g} s)",
             "at most boot.retry.max_delay",
         )
     if boot.health.deep_interval < boot.health.interval:
-        broken(
+        report(
             ("boot.health.deep_interval", "boot.health.interval"),
             "deep checks would run more often than shallow ones",
             "at least boot.health.interval",
@@ -74,32 +74,32 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
 
     ass = settings.dwcp.ass
     if ass.voters % 2 == 0:
-        broken(
+        report(
             ("dwcp.ass.voters",),
             f"{ass.voters} voters tolerate no more failures than {ass.voters - 1}",
             "1, 3 or 5",
         )
     if ass.mode == "gossip" and ass.endpoints:
-        broken(
+        report(
             ("dwcp.ass.mode", "dwcp.ass.endpoints"),
             "a node in gossip mode does not use etcd",
             "auto, or no dwcp.ass.endpoints",
         )
     for endpoint in ass.endpoints:
         if not re.fullmatch(r"https?://(\[[0-9A-Fa-f:.]+\]|[^:/\[\]\s]+):[0-9]{1,5}", endpoint):
-            broken(("dwcp.ass.endpoints",), "invalid endpoint URL", "http(s)://host:port of each")
+            report(("dwcp.ass.endpoints",), "invalid endpoint URL", "http(s)://host:port of each")
     if (ass.certificate is None) != (ass.private_key is None):
-        broken(
+        report(
             ("dwcp.ass.certificate", "dwcp.ass.private_key"),
             "the certificate and its private key must be set together",
             "both dwcp.ass.certificate and dwcp.ass.private_key, or neither",
         )
 
-    _check_receivers(settings.monitoring.alerts, broken)
+    _check_receivers(settings.monitoring.alerts, report)
 
     resources = settings.resources
     if resources.min_free_disk_bytes > resources.min_disk_bytes:
-        broken(
+        report(
             ("resources.min_free_disk_bytes", "resources.min_disk_bytes"),
             "the minimum free space exceeds the minimum disk size",
             "at most resources.min_disk_bytes",
@@ -107,13 +107,13 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
 
     network = settings.network
     if network.ping_interval >= network.idle_timeout:
-        broken(
+        report(
             ("network.ping_interval", "network.idle_timeout"),
             f"a session would be closed as idle ({network.idle_timeout:g} s) before its next ping",
             "less than network.idle_timeout",
         )
     if network.max_connections_per_peer > network.max_connections:
-        broken(
+        report(
             ("network.max_connections_per_peer", "network.max_connections"),
             "the per-peer limit exceeds the total limit",
             "at most network.max_connections",
@@ -123,7 +123,7 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
         addresses.append(("network.advertise_address", network.advertise_address))
     for key, address in addresses:
         if not _is_host_and_port(address):
-            broken(
+            report(
                 (key,),
                 f"{address!r} is not host:port",
                 "a name or address and a port, such as node-2:7401 or [2001:db8::2]:7401",
@@ -131,22 +131,22 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
     for section, listener in _listeners(settings).items():
         address = listener.listen_address or ""
         if (partition_address(address)[1] or "").isdecimal():
-            broken(
+            report(
                 (f"{section}.listen_address",),
                 f"{address!r} includes a port",
                 f"the address alone; the port belongs in {section}.port",
             )
-    _check_reverse_proxy(settings.api, broken)
-    _broken_amst(settings, broken)
-    problems += _odd_paths(merged)
-    _check_ports(settings, broken)
+    _check_reverse_proxy(settings.api, report)
+    _check_amst(settings, report)
+    problems += _check_paths(merged)
+    _check_ports(settings, report)
     return problems
 
 
-def _check_reverse_proxy(api: ApiSettings, broken: Broken) -> None:
+def _check_reverse_proxy(api: ApiSettings, report: ReportViolation) -> None:
     for entry in api.trusted_proxies:
-        if fault := _proxy_range_fault(entry):
-            broken(
+        if fault := _proxy_range_error(entry):
+            report(
                 ("api.trusted_proxies",),
                 f"{entry!r} {fault}",
                 "IP addresses and CIDR ranges, such as [192.0.2.10, 10.1.0.0/24]",
@@ -154,21 +154,21 @@ def _check_reverse_proxy(api: ApiSettings, broken: Broken) -> None:
     if not (prefix := api.path_prefix.rstrip("/")):
         return
     if len(prefix) > 200 or not re.fullmatch(r"(/(?!\.+(/|$))[\w.~-]+)+", prefix, re.ASCII):
-        broken(
+        report(
             ("api.path_prefix",),
             f"{api.path_prefix[:200]!r} is not a plain absolute path",
             "a path such as /novacron: up to 200 ASCII letters, digits and / . _ ~ -",
         )
     elif re.fullmatch(r"/(api|livez|readyz|startupz|(api/v1|web)(/.*)?)", prefix):
         # The node could not tell whether the proxy had stripped the prefix.
-        broken(
+        report(
             ("api.path_prefix",),
             f"the node itself serves {prefix}",
             "another path, such as /novacron",
         )
 
 
-def _proxy_range_fault(entry: str) -> str:
+def _proxy_range_error(entry: str) -> str:
     import ipaddress  # Imported lazily: most nodes have no proxy.
 
     try:
@@ -184,42 +184,42 @@ def _proxy_range_fault(entry: str) -> str:
     return ""
 
 
-def _broken_amst(settings: Settings, broken: Broken) -> None:
+def _check_amst(settings: Settings, report: ReportViolation) -> None:
     amst = settings.dwcp.amst
     if amst.encryption == "off" and settings.dwcp.mode != "datacenter":
-        broken(
+        report(
             ("dwcp.amst.encryption", "dwcp.mode"),
             f"data would cross a network in {settings.dwcp.mode} mode unencrypted",
             "off only with dwcp.mode datacenter, else on",
         )
     for directory in amst.directories:
         if not directory.startswith("/") or "\0" in directory or ".." in directory.split("/"):
-            broken(
+            report(
                 ("dwcp.amst.directories",),
                 f"{directory!r} is not an absolute directory",
                 "absolute paths without .., such as /srv/images",
             )
     if amst.streams_min > amst.streams_max:
-        broken(
+        report(
             ("dwcp.amst.streams_min", "dwcp.amst.streams_max"),
             f"the minimum number of streams exceeds the maximum ({amst.streams_max})",
             "at most dwcp.amst.streams_max",
         )
     elif amst.streams_start and not amst.streams_min <= amst.streams_start <= amst.streams_max:
-        broken(
+        report(
             ("dwcp.amst.streams_start", "dwcp.amst.streams_min", "dwcp.amst.streams_max"),
             f"is outside the allowed range of {amst.streams_min} to {amst.streams_max} streams",
             "0, or from dwcp.amst.streams_min to dwcp.amst.streams_max",
         )
-    if amst.window_bytes < _WINDOW_CHUNKS * amst.chunk_bytes:
-        broken(
+    if amst.window_bytes < _MIN_WINDOW_CHUNKS * amst.chunk_bytes:
+        report(
             ("dwcp.amst.window_bytes", "dwcp.amst.chunk_bytes"),
-            f"holds fewer than {_WINDOW_CHUNKS} chunks of {amst.chunk_bytes} bytes",
-            f"at least {_WINDOW_CHUNKS} times dwcp.amst.chunk_bytes",
+            f"holds fewer than {_MIN_WINDOW_CHUNKS} chunks of {amst.chunk_bytes} bytes",
+            f"at least {_MIN_WINDOW_CHUNKS} times dwcp.amst.chunk_bytes",
         )
 
 
-def _odd_paths(merged: Layer) -> list[Problem]:
+def _check_paths(merged: Layer) -> list[Problem]:
     """Reject paths with unset variables or control characters, which would create stray data."""
     problems = []
     for path, entry in merged.items():
@@ -248,36 +248,36 @@ def _listeners(settings: Settings) -> dict[str, Any]:
     }
 
 
-def _check_receivers(alerts: AlertSettings, broken: Broken) -> None:
+def _check_receivers(alerts: AlertSettings, report: ReportViolation) -> None:
     if not all(re.fullmatch(URL, url) for url in alerts.alertmanagers):
         accepted = "http(s)://host:port of each, without user and password"
-        broken(("monitoring.alerts.alertmanagers",), "invalid URL", accepted)
+        report(("monitoring.alerts.alertmanagers",), "invalid URL", accepted)
     mail, prefix = alerts.mail, "monitoring.alerts.mail"
     for one, other in (("server", "to"), ("user", "password")):
         if bool(getattr(mail, one)) != bool(getattr(mail, other)):
             both = (f"{prefix}.{one}", f"{prefix}.{other}")
-            broken(both, "must be set as a pair", f"both {' and '.join(both)}, or neither")
+            report(both, "must be set as a pair", f"both {' and '.join(both)}, or neither")
     if mail.server and not _is_host_and_port(mail.server):
-        broken((f"{prefix}.server",), "invalid server address", "host:port")
+        report((f"{prefix}.server",), "invalid server address", "host:port")
     if mail.password and mail.tls == "off":
-        broken((f"{prefix}.tls",), "the password would be sent unencrypted", "starttls or implicit")
+        report((f"{prefix}.tls",), "the password would be sent unencrypted", "starttls or implicit")
     for key, address in [("sender", mail.sender), *(("to", one) for one in mail.to)]:
         plain = r"[\w.+'=%-]+@[\w-]+(\.[\w-]+)*"
         if address is not None and not re.fullmatch(rf"{plain}|[\w -]*<{plain}>", address):
-            broken((f"{prefix}.{key}",), f"{address!r} is not an email address", "name@example.org")
+            report((f"{prefix}.{key}",), f"{address!r} is not an email address", "name@example.org")
 
 
 def _is_host_and_port(text: str) -> bool:
     return is_address(text) and not set(text) & set("/@ \t")
 
 
-def _check_ports(settings: Settings, broken: Broken) -> None:
+def _check_ports(settings: Settings, report: ReportViolation) -> None:
     """Report two listeners that use the same address and port."""
     for (first, one), (second, other) in combinations(_listeners(settings).items(), 2):
         hosts = {each.listen_address or settings.network.listen_address for each in (one, other)}
         overlap = len(hosts) == 1 or any(not host or is_wildcard(host) for host in hosts)
         if overlap and one.port == other.port != 0:
-            broken(
+            report(
                 (f"{second}.port", f"{first}.port"),
                 f"{second}.port and {first}.port are both {one.port} on one address",
                 "a different port for each, or 0 for a free one",

@@ -268,8 +268,8 @@ class ApiSettings(Section):
 
 URL = r"https?://[^\s/?#@]+([/?]\S*)?"
 _REFERENCE = r"(file|env|credential):.+"
-_A_URL = "an http:// or https:// URL without user and password"
-_LOGIN = "Reference (file:, env:, credential:) to a bearer token, or to the value of an Authorization header."
+_URL_HINT = "an http:// or https:// URL without user and password"
+_AUTHORIZATION_HELP = "Reference (file:, env:, credential:) to a bearer token, or to the value of an Authorization header."
 
 
 class TracingSettings(Section):
@@ -278,11 +278,11 @@ class TracingSettings(Section):
     endpoint: str | None = Field(
         None,
         pattern=f"^{URL}$",
-        json_schema_extra={"accepted": _A_URL},
+        json_schema_extra={"accepted": _URL_HINT},
         description="OTLP/HTTP collector, such as http://collector:4318. Unset: tracing is disabled.",
     )
     endpoint_authorization: str | None = Field(
-        None, pattern=f"^{_REFERENCE}", description=_LOGIN, json_schema_extra=REFERENCE
+        None, pattern=f"^{_REFERENCE}", description=_AUTHORIZATION_HELP, json_schema_extra=REFERENCE
     )
     sample_ratio: Fraction = Field(
         1.0, description="Fraction of the traces started at this node that are recorded."
@@ -332,17 +332,17 @@ class AlertSettings(Section):
     webhook: str | None = Field(
         None,
         pattern=f"^({URL}|{_REFERENCE})$",
-        json_schema_extra={**REFERENCE, "accepted": f"{_A_URL}, or a reference to one"},
+        json_schema_extra={**REFERENCE, "accepted": f"{_URL_HINT}, or a reference to one"},
         description="URL that alerts are posted to, or a reference (file:, env:, credential:) if the URL is secret.",
     )
     webhook_authorization: str | None = Field(
-        None, pattern=f"^{_REFERENCE}", description=_LOGIN, json_schema_extra=REFERENCE
+        None, pattern=f"^{_REFERENCE}", description=_AUTHORIZATION_HELP, json_schema_extra=REFERENCE
     )
     alertmanagers: tuple[str, ...] = Field(
         (), max_length=8, description="URLs of Alertmanagers; each gets all alerts."
     )
     alertmanagers_authorization: str | None = Field(
-        None, pattern=f"^{_REFERENCE}", description=_LOGIN, json_schema_extra=REFERENCE
+        None, pattern=f"^{_REFERENCE}", description=_AUTHORIZATION_HELP, json_schema_extra=REFERENCE
     )
     mail: MailSettings = MailSettings.model_construct()
 
@@ -359,7 +359,7 @@ class MonitoringSettings(Section):
     proxy: str | None = Field(
         None,
         pattern=r"^(env|https?://[^\s/?#@]+/?)$",
-        json_schema_extra={"accepted": f"env, or {_A_URL}"},
+        json_schema_extra={"accepted": f"env, or {_URL_HINT}"},
         description="HTTP proxy for traces, the webhook and Alertmanagers: a URL, or env to use https_proxy, http_proxy or all_proxy as curl does, which may include credentials. no_proxy applies in both cases. Unset: no proxy.",
     )
     tracing: TracingSettings = TracingSettings.model_construct()

@@ -16,21 +16,21 @@ from novacron.config.errors import ConfigInvalidError, Problem
 from novacron.config.layers import Layer, Layers
 from novacron.config.loaded import LoadedConfiguration, digest_of
 from novacron.config.provenance import Path
-from novacron.config.rules import broken_rules
+from novacron.config.rules import check_rules
 from novacron.config.schema import Settings
 
 
-def validated(layers: Layers, profile: Layer) -> LoadedConfiguration:
+def build_configuration(layers: Layers, profile: Layer) -> LoadedConfiguration:
     """Validate and merge *layers* on top of *profile*, or raise ConfigInvalidError."""
     problems = layers.problems + [one for layer in layers.stack for one in validate_layer(layer)]
     merged, warnings = layers.merged(profile), tuple(layers.warnings())
     if not problems:
         sections: dict[str, Any] = {
             name: _section_model(name).model_validate(values)
-            for name, values in _nested(merged).items()
+            for name, values in _nest_by_section(merged).items()
         }
         settings = Settings.model_construct(**sections)
-        problems = broken_rules(settings, merged)
+        problems = check_rules(settings, merged)
     if problems:
         raise ConfigInvalidError([*problems, *warnings])
     return LoadedConfiguration(
@@ -38,7 +38,7 @@ def validated(layers: Layers, profile: Layer) -> LoadedConfiguration:
     )
 
 
-def _nested(layer: Layer) -> dict[str, dict[str, Any]]:
+def _nest_by_section(layer: Layer) -> dict[str, dict[str, Any]]:
     """Convert *layer* to nested dicts; an invalid scalar in place of a map hides its entries."""
     tree: dict[str, Any] = {}
     for path, entry in sorted(layer.items(), key=lambda item: -len(item[0])):
@@ -58,12 +58,12 @@ def _section_model(name: str) -> type[BaseModel]:
 def validate_layer(layer: Layer) -> list[Problem]:
     """Return all errors in the values of *layer*."""
     problems: list[Problem] = []
-    for section, values in _nested(layer).items():
+    for section, values in _nest_by_section(layer).items():
         try:
             _section_model(section).model_validate(values)
         except ValidationError as error:
             problems += [
-                _problem((section, *map(str, item["loc"])), item["type"], layer)
+                _convert_error((section, *map(str, item["loc"])), item["type"], layer)
                 for item in error.errors(include_url=False, include_context=False)
             ]
         except (OverflowError, RecursionError) as error:
@@ -75,7 +75,7 @@ def validate_layer(layer: Layer) -> list[Problem]:
     return sorted(set(problems), key=lambda problem: (problem.source, problem.key))
 
 
-def _problem(location: Path, kind: str, layer: Layer) -> Problem:
+def _convert_error(location: Path, kind: str, layer: Layer) -> Problem:
     """Convert a Pydantic error to a Problem; *location* may be deeper than the layer's entries."""
     path = location
     while path and path not in layer:
@@ -92,13 +92,13 @@ def _problem(location: Path, kind: str, layer: Layer) -> Problem:
     elif len(location) > len(path) and location[-1].isdecimal():
         found = f"item {int(location[-1]) + 1} is invalid"
     elif kind.endswith("_type") or kind in ("int_from_float",):
-        found = f"{shown(entry.value)} is {_type_words(entry.value)}"
+        found = f"{format_value(entry.value)} is {_describe_type(entry.value)}"
     else:
-        found = f"{shown(entry.value)} is not accepted"
+        found = f"{format_value(entry.value)} is not accepted"
     return Problem(".".join(path), entry.source, found, accepted)
 
 
-def _type_words(value: Any) -> str:
+def _describe_type(value: Any) -> str:
     if value is None:
         return "null"
     if isinstance(value, bool):
@@ -110,7 +110,7 @@ def _type_words(value: Any) -> str:
     return "a mapping" if isinstance(value, dict) else "a list"
 
 
-def shown(value: Any) -> str:
+def format_value(value: Any) -> str:
     """Format *value* for an error message: short and on one line."""
     text = json.dumps(value, ensure_ascii=False, default=repr)
     # A variable may contain bytes that are not valid UTF-8.

@@ -8,7 +8,7 @@ from typing import Any
 
 import yaml
 
-from novacron.config.documents import Builder, DocumentError, Node, height
+from novacron.config.documents import DocumentError, Node, TreeBuilder, tree_height
 
 
 class PythonParser(yaml.reader.Reader, yaml.scanner.Scanner, yaml.parser.Parser):
@@ -35,7 +35,7 @@ _CONSTANTS = {
 }  # fmt: skip
 
 
-def scalar(text: str) -> Any:
+def parse_scalar(text: str) -> Any:
     """Parse a plain scalar according to the YAML 1.2 core schema (section 10.3.2)."""
     if text in _CONSTANTS:
         return _CONSTANTS[text]
@@ -51,12 +51,12 @@ def parse_yaml(text: str) -> Node:
     """Parse a single YAML document into a tree with positions, or raise DocumentError."""
     try:
         parser = Parser(text)
-        return _Tree(parser).document()
+        return _TreeParser(parser).parse_document()
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         message = error.problem or error.context or "invalid YAML"
         line, column = (mark.line + 1, mark.column + 1) if mark else (0, 0)
-        raise DocumentError(_explained(message), line, column) from error
+        raise DocumentError(_add_hint(message), line, column) from error
     except yaml.reader.ReaderError as error:
         before = text[: error.position] if isinstance(error.position, int) else ""
         line = before.count("\n") + 1
@@ -68,7 +68,7 @@ def parse_yaml(text: str) -> Node:
         raise DocumentError("nested too deeply") from error
 
 
-def _explained(message: str) -> str:
+def _add_hint(message: str) -> str:
     """Append the likely cause to a libyaml error message."""
     if "cannot start any token" in message:
         return f"{message}; indent with spaces, not tabs, and put special characters in quotes"
@@ -81,21 +81,21 @@ def _explained(message: str) -> str:
     return message
 
 
-class _Tree:
+class _TreeParser:
     """Builds the tree from events. Depth and size are checked as it grows."""
 
     def __init__(self, parser: Any) -> None:
         self.parser = parser
-        self.builder = Builder()
+        self.builder = TreeBuilder()
         self.anchors: dict[str, tuple[Node, int]] = {}
         """Each anchor's node and its size in nodes, including itself."""
 
-    def document(self) -> Node:
+    def parse_document(self) -> Node:
         self.parser.get_event()  # StreamStart
         event = self.parser.get_event()
         if isinstance(event, yaml.StreamEndEvent):
             return Node(None, 1, 1)
-        node = self.node(self.parser.get_event(), 1)
+        node = self.parse_node(self.parser.get_event(), 1)
         self.parser.get_event()  # DocumentEnd
         event = self.parser.get_event()
         if not isinstance(event, yaml.StreamEndEvent):
@@ -104,48 +104,48 @@ class _Tree:
             )
         return node
 
-    def node(self, event: Any, depth: int) -> Node:
+    def parse_node(self, event: Any, depth: int) -> Node:
         line, column = event.start_mark.line + 1, event.start_mark.column + 1
         if isinstance(event, yaml.AliasEvent):
-            return self.alias(event.anchor, line, column, depth)
+            return self.resolve_alias(event.anchor, line, column, depth)
         before = self.builder.nodes
-        self.builder.count(1, line, column)
+        self.builder.count_nodes(1, line, column)
         self.builder.check_depth(depth, line, column)
         if event.tag is not None and event.tag not in _TAGS:
             raise DocumentError(f"the tag {event.tag} is not supported", line, column)
         if isinstance(event, yaml.ScalarEvent):
-            value = self.scalar(event)
+            value = self.scalar_value(event)
             if isinstance(value, str):
-                value = self.builder.text(value, line, column)
+                value = self.builder.join_surrogates(value, line, column)
             node = Node(value, line, column)
         elif isinstance(event, yaml.SequenceStartEvent):
             found: list[Node] = []
             while not isinstance(item := self.parser.get_event(), yaml.SequenceEndEvent):
-                found.append(self.node(item, depth + 1))
+                found.append(self.parse_node(item, depth + 1))
             node = Node(found, line, column)
         else:
-            node = self.mapping(line, column, depth)
+            node = self.parse_mapping(line, column, depth)
         if event.anchor is not None:
             self.anchors[event.anchor] = (node, self.builder.nodes - before)
         return node
 
-    def alias(self, anchor: str | None, line: int, column: int, depth: int) -> Node:
+    def resolve_alias(self, anchor: str | None, line: int, column: int, depth: int) -> Node:
         # An anchor is registered only once its node is complete, which prevents cycles.
         known = self.anchors.get(anchor or "")
         if known is None:
             raise DocumentError(f"the alias *{anchor} is undefined or recursive", line, column)
         node, size = known
-        self.builder.count(size, line, column)
-        self.builder.check_depth(depth + height(node) - 1, line, column)
+        self.builder.count_nodes(size, line, column)
+        self.builder.check_depth(depth + tree_height(node) - 1, line, column)
         return Node(node.value, line, column)
 
-    def mapping(self, line: int, column: int, depth: int) -> Node:
+    def parse_mapping(self, line: int, column: int, depth: int) -> Node:
         found: dict[str, Node] = {}
         while not isinstance(event := self.parser.get_event(), yaml.MappingEndEvent):
-            key = self.node(event, depth + 1)
+            key = self.parse_node(event, depth + 1)
             if key.value == "<<" and isinstance(event, yaml.ScalarEvent) and event.implicit[0]:
                 raise DocumentError("merge keys (<<) are not supported", key.line, key.column)
-            value = self.node(self.parser.get_event(), depth + 1)
+            value = self.parse_node(self.parser.get_event(), depth + 1)
             if isinstance(key.value, dict | list):
                 raise DocumentError(
                     "a key must be a string, not a mapping or a list", key.line, key.column
@@ -154,7 +154,7 @@ class _Tree:
         return Node(found, line, column)
 
     @staticmethod
-    def scalar(event: Any) -> Any:
+    def scalar_value(event: Any) -> Any:
         if event.tag in (None, "!") and not event.implicit[0]:
             return event.value  # A quoted or block scalar.
-        return event.value if event.tag == f"{_CORE}str" else scalar(event.value)
+        return event.value if event.tag == f"{_CORE}str" else parse_scalar(event.value)

@@ -71,9 +71,9 @@ class Engine(ABC, Generic[S]):
     def describe(self, store: S) -> Mapping[str, Any]:
         """Return the database's location, for the component's statistics."""
 
-    def _heartbeat(self) -> Parameters:
+    def _heartbeat_parameters(self) -> Parameters:
         node_id, boot_id = self._dependencies.identity.node_id, self._dependencies.node.boot_id
         return {"node_id": node_id, "boot_id": boot_id, "beat": time.time()}
 
-    def _report(self, message: str, extend: float = 10.0) -> None:
+    def _report_progress(self, message: str, extend: float = 10.0) -> None:
         self._dependencies.progress.advance(COMPONENT, message, extend=extend)

@@ -18,18 +18,18 @@ ERRORS = Counter("novacron_database_errors_total", "Statements that failed.", ("
 WAITING = Gauge("novacron_database_waiting", "Calls waiting for a database connection.")
 
 
-class Tally:
+class StatementCounter:
     """Counts the statements of one store, for its statistics and for the metrics."""
 
     def __init__(self) -> None:
         self.counts = {"read": 0, "write": 0, "error": 0}
 
-    def done(self, kind: str, seconds: float) -> None:
+    def record_success(self, kind: str, seconds: float) -> None:
         self.counts[kind] += 1
         STATEMENTS.inc(kind)
         SECONDS.observe(seconds, kind)
 
-    def failed(self, error: DatabaseError) -> None:
+    def record_error(self, error: DatabaseError) -> None:
         self.counts["error"] += 1
         ERRORS.inc(error.code)
 

@@ -15,7 +15,7 @@ from sqlalchemy.pool import StaticPool
 
 from novacron.database import schema
 
-_one_at_a_time = threading.Lock()
+_alembic_lock = threading.Lock()
 """Alembic stores the running migration in a module-level proxy."""
 
 
@@ -40,7 +40,7 @@ class Migrator:
         config = Config(attributes={"connection": self._connection})
         config.set_main_option("script_location", str(schema.MIGRATIONS).replace("%", "%%"))
         config.set_main_option("path_separator", "os")
-        with _one_at_a_time, _driver_errors():
+        with _alembic_lock, _driver_errors():
             command.upgrade(config, revision)
 
 

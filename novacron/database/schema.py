@@ -43,7 +43,7 @@ def revisions() -> tuple[str, ...]:
     return tuple(step[:4] for step in migrations_after(None))
 
 
-def seal(node_id: object, created: object) -> str:
+def owner_checksum(node_id: object, created: object) -> str:
     """Return a checksum of the database's owner row, to detect bit rot (not tampering).
 
     Without it, a flipped bit would look like another node's database and block every boot.

@@ -36,13 +36,13 @@ Value = None | int | float | str | bytes
 Parameters = Mapping[str, Value]
 Row = tuple[Any, ...]
 
-FETCH_LIMIT = 10_000
+DEFAULT_MAX_ROWS = 10_000
 """Bounds the memory use of :meth:`Reader.fetch_all`; pass ``limit`` for more."""
 
 MAX_WAITING = 1024
 """Calls that may queue for a connection. More would only time out, so they fail immediately."""
 
-CLOSE_GRACE = 1.0
+CLOSE_GRACE_SECONDS = 1.0
 """How long running statements may continue on close. Their callers have already stopped."""
 
 
@@ -88,7 +88,7 @@ class DatabaseCorruptError(DatabaseUnavailableError):
     code = "database.corrupt"
 
 
-class DatabaseAwayError(DatabaseUnavailableError):
+class DatabaseUnreachableError(DatabaseUnavailableError):
     """The server is unreachable; nothing was changed. Calls fail fast until it reconnects."""
 
     code = "database.away"
@@ -166,7 +166,7 @@ def closed_error() -> DatabaseUnavailableError:
     )
 
 
-def bad_statement(why: str) -> DatabaseInvalidError:
+def bad_statement_error(why: str) -> DatabaseInvalidError:
     return DatabaseInvalidError(
         "the database rejected a statement",
         why=why,
@@ -174,13 +174,13 @@ def bad_statement(why: str) -> DatabaseInvalidError:
     )
 
 
-def too_many_rows(limit: int) -> DatabaseLimitError:
+def too_many_rows_error(limit: int) -> DatabaseLimitError:
     return DatabaseLimitError(
         "a query returned too many rows", why=f"the limit is {limit}", remedy="narrow the query"
     )
 
 
-def stray_transaction() -> DatabaseMisuseError:
+def stray_transaction_error() -> DatabaseMisuseError:
     return DatabaseMisuseError("a statement left a transaction open", why="BEGIN was sent")
 
 
@@ -208,7 +208,7 @@ class Reader(Protocol):
         sql: str,
         parameters: Parameters | None = None,
         *,
-        limit: int = FETCH_LIMIT,
+        limit: int = DEFAULT_MAX_ROWS,
         within: float | None = None,
     ) -> list[Row]:
         """Return all rows of a query; raise :class:`DatabaseLimitError` if more than *limit*."""

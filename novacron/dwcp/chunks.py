@@ -20,9 +20,9 @@ import trio
 
 from novacron.dwcp.runs import Run
 
-SAMPLE_ALL_BELOW: Final = 1 << 30
+VERIFY_ALL_BYTES: Final = 1 << 30
 """Files up to this size are verified in full on resume, which takes a second or two."""
-_SAMPLE_SHARE: Final = 100
+_SAMPLE_EVERY_CHUNKS: Final = 100
 """Larger files are sampled, which detects a disk that lost synced writes but not a bad sector."""
 _CHECK_BATCH_BYTES: Final = 64 << 20
 """Bounds each thread call, so that cancellation is quick."""
@@ -81,7 +81,7 @@ def write_exactly(descriptor: int, data: bytes | memoryview, offset: int) -> Non
         view, offset = view[count:], offset + count
 
 
-def extents(descriptor: int, begin: int, end: int) -> Iterator[tuple[int, int]]:
+def data_extents(descriptor: int, begin: int, end: int) -> Iterator[tuple[int, int]]:
     """Yield (begin, end) of each data extent in a range of a sparse file."""
     while begin < end:
         try:
@@ -96,26 +96,26 @@ def extents(descriptor: int, begin: int, end: int) -> Iterator[tuple[int, int]]:
         begin = max(stop, begin + 1)
 
 
-def sample(runs: Iterable[Run], size: int) -> list[Run]:
+def sample_chunks(runs: Iterable[Run], size: int) -> list[Run]:
     """Choose the chunks to verify: all up to 1 GiB, else 1 % plus the last of each run."""
     held = list(runs)
-    if size <= SAMPLE_ALL_BELOW:
+    if size <= VERIFY_ALL_BYTES:
         return held
     picked: list[Run] = []
     for first, count in held:
         last = first + count - 1
-        chosen = random.sample(range(first, last), (count - 1) // _SAMPLE_SHARE)
+        chosen = random.sample(range(first, last), (count - 1) // _SAMPLE_EVERY_CHUNKS)
         picked.extend((index, 1) for index in sorted(chosen))
         picked.append((last, 1))
     return picked
 
 
-def batches(runs: Iterable[Run], chunk_bytes: int) -> Iterator[Run]:
+def split_batches(runs: Iterable[Run], chunk_bytes: int) -> Iterator[Run]:
     """Split *runs* of chunks into batches of at most 64 MiB."""
-    most = max(1, _CHECK_BATCH_BYTES // chunk_bytes)
+    batch_chunks = max(1, _CHECK_BATCH_BYTES // chunk_bytes)
     for first, count in runs:
-        for begin in range(first, first + count, most):
-            yield begin, min(most, first + count - begin)
+        for begin in range(first, first + count, batch_chunks):
+            yield begin, min(batch_chunks, first + count - begin)
 
 
 def wrong_chunks(
@@ -147,6 +147,6 @@ async def find_wrong_chunks(
     """Verify *runs* of chunks in worker threads; return those with a wrong checksum."""
     check = partial(wrong_chunks, descriptor, size, chunk_bytes)
     wrong = []
-    for run in batches(runs, chunk_bytes):
+    for run in split_batches(runs, chunk_bytes):
         wrong += await trio.to_thread.run_sync(check, run, leaves, limiter=threads)
     return [(index, 1) for index in wrong]

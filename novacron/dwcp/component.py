@@ -43,9 +43,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("novacron.dwcp")
 
-MOST_THREADS: Final = 4
+MAX_THREADS: Final = 4
 """Memory bandwidth limits the engine beyond this, and VMs need the CPUs."""
-START_POLL: Final = 0.1
+READY_POLL_SECONDS: Final = 0.1
 
 
 class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
@@ -109,7 +109,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             from novacron.dwcp.pba.service import Pba
 
             self._pba = Pba(
-                self._directory, lambda: self._settings, self._present_links, self._all_transfers
+                self._directory, lambda: self._settings, self._open_links, self._all_transfers
             )
         return self._pba
 
@@ -118,8 +118,8 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
     def path(self, peer: str) -> PathMeasure | None:
         """Return the measurements of the path to *peer*; None if unmeasured or before READY."""
         measure = self._sampler.measure(peer) if self._sampler is not None else None
-        judged = self._environment.path_mode(peer) if measure and self._environment else None
-        return measure._replace(mode=judged.name) if measure and judged else measure
+        path_mode = self._environment.path_mode(peer) if measure and self._environment else None
+        return measure._replace(mode=path_mode.name) if measure and path_mode else measure
 
     def mode_of(self, peer: str) -> str:
         """Return the network mode for *peer*: the configured one, else the path's or node's."""
@@ -139,8 +139,8 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
           PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError:
           ``dwcp.amst.port`` or ``dwcp.amst.listen_address`` cannot be bound.
         """
-        service = self._service()
-        threads = self._settings.amst.threads or min(MOST_THREADS, len(os.sched_getaffinity(0)))
+        service = self._create_service()
+        threads = self._settings.amst.threads or min(MAX_THREADS, len(os.sched_getaffinity(0)))
         try:
             await service.open_engine(nursery, threads)
         except NativeError as exc:
@@ -155,12 +155,12 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             # The fallback holds the port; close it only now that the engine has started.
             await self._fallback.aclose()
             self._fallback = None
-        await self._open(service, nursery)
+        await self._open_service(service, nursery)
 
     async def initialize_fallback(self, nursery: trio.Nursery) -> None:
         """Start DWCP with protocol version 1 only."""
-        self._fallback = self._service(fallback=self._why)
-        await self._open(self._fallback, nursery)
+        self._fallback = self._create_service(fallback=self._why)
+        await self._open_service(self._fallback, nursery)
 
     async def shutdown(self) -> None:
         full, self._full = self._full, None
@@ -195,9 +195,9 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         serving = self._full or self._fallback
         if serving is None:
             return {"why": self._why}
-        return {"mode": self._mode(), **serving.statistics()}
+        return {"mode": self._mode_status(), **serving.statistics()}
 
-    def _mode(self) -> dict[str, Any]:
+    def _mode_status(self) -> dict[str, Any]:
         wanted = self._settings.mode
         if self._environment is None:
             return {"wanted": wanted, "got": wanted, "why": ""}
@@ -205,7 +205,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         got = mode.name if mode.measured or mode.forced else f"{mode.name} (unmeasured)"
         return {"wanted": wanted, "got": got, "why": mode.why}
 
-    def _service(self, fallback: str | None = None) -> Amst:
+    def _create_service(self, fallback: str | None = None) -> Amst:
         return Amst(
             self._security,
             self._network,
@@ -216,13 +216,13 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             self._codec,
         )
 
-    async def _open(self, service: Amst, nursery: trio.Nursery) -> None:
+    async def _open_service(self, service: Amst, nursery: trio.Nursery) -> None:
         await service.open(
             nursery,
             self._identity.node_id,
             self._directory.root,
             address=self._settings.amst.listen_address or self._network_settings.listen_address,
-            again=self._port,
+            preferred_port=self._port,
             # Twice the boot minimum, since the node's log and database also grow.
             reserve_bytes=2 * self._resources.min_free_disk_bytes,
         )
@@ -234,11 +234,11 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
     async def _watch_paths(self) -> None:
         """Run path sampling and bandwidth prediction once READY, so that boot is not delayed."""
         while self._node.state is NodeState.STARTING:  # noqa: ASYNC110 - there is no event for it
-            await trio.sleep(START_POLL)
+            await trio.sleep(READY_POLL_SECONDS)
         if self._sampler is None:
             module = await trio.to_thread.run_sync(import_module, "novacron.dwcp.acp.sampler")
             self._sampler = module.PathSampler(
-                self._network, self._present_links, self._settings.detection, self._environment
+                self._network, self._open_links, self._settings.detection, self._environment
             )
         await trio.to_thread.run_sync(import_module, "novacron.dwcp.pba.service")
         async with trio.open_nursery() as nursery:
@@ -249,7 +249,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         serving = self._full or self._fallback
         return list(serving.transfers.registry) if serving is not None else []
 
-    def _present_links(self) -> Iterator[Link]:
+    def _open_links(self) -> Iterator[Link]:
         serving = self._full or self._fallback
         if serving is not None:
             for supervisor in serving.links:

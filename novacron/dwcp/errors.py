@@ -158,13 +158,13 @@ class TransferCancelledError(DwcpError, ConflictError):
     code: ClassVar[str] = "dwcp.transfer_cancelled"
 
 
-class UnforeseenError(DwcpError, UnavailableError):
+class UnexpectedError(DwcpError, UnavailableError):
     """An unexpected exception, probably a bug."""
 
     code: ClassVar[str] = "dwcp.unforeseen"
 
 
-def contained(exc: Exception, what: str) -> NovaCronError:
+def to_novacron_error(exc: Exception, what: str) -> NovaCronError:
     """Convert any exception from the action *what* to a NovaCronError, logging unexpected ones."""
     found: BaseException = exc
     while isinstance(found, BaseExceptionGroup):
@@ -172,7 +172,7 @@ def contained(exc: Exception, what: str) -> NovaCronError:
     if isinstance(found, NovaCronError):
         return found
     logger.error("%s failed unexpectedly", what, exc_info=exc)
-    return UnforeseenError(
+    return UnexpectedError(
         f"{what} failed unexpectedly",
         why=f"{type(found).__name__}: {found}",
         remedy="retry without the affected item, and report the error with the node's log",
@@ -185,7 +185,7 @@ class DeadlineError(DwcpError, LimitError):
     code: ClassVar[str] = "dwcp.deadline"
 
 
-SOURCE_SHRANK = "the source was truncated during the transfer"
+SOURCE_TRUNCATED = "the source was truncated during the transfer"
 REFUSALS = {
     "NOT_FOUND": "the receiver does not expect this object",
     "DENIED": "permission denied at the receiver",
@@ -198,11 +198,11 @@ REFUSALS = {
 """Why a receiver refuses an object, by the name of the error number on the wire."""
 
 
-def unreadable(why: str) -> SourceReadError:
+def source_read_error(why: str) -> SourceReadError:
     return SourceReadError("cannot read the source", why=why)
 
 
-def unwritable(why: str, os_errno: int | None) -> TargetWriteError:
+def target_write_error(why: str, os_errno: int | None) -> TargetWriteError:
     remedy = (
         "free space on the destination file system"
         if os_errno in (errno.ENOSPC, errno.EDQUOT)

@@ -18,20 +18,27 @@ from typing import Protocol
 
 import trio
 
-from novacron._native.pages import MOST_IMAGES, PageCounts, Pages
-from novacron._native.pages import index as _index
+from novacron._native.pages import MAX_IMAGES, PageCounts, PageStream
+from novacron._native.pages import build_index as _index
 from novacron.errors import NativeError, NovaCronError
 
-__all__ = ["MOST_IMAGES", "PageCounts", "Passage", "index", "receiving", "sending"]
+__all__ = [
+    "MAX_IMAGES",
+    "MemoryTransfer",
+    "PageCounts",
+    "index_image",
+    "receive_memory",
+    "send_memory",
+]
 
-PIECE = 65536
-BUFFER = 1 << 20
+READ_BYTES = 65536
+BUFFER_BYTES = 1 << 20
 """Between QEMU and the encoder; QEMU estimates bandwidth from how fast this buffer drains."""
 SO_SNDBUFFORCE = 32
-ENDLESS = 1 << 60
+UNLIMITED_PAGES = 1 << 60
 
 
-Damaged = Callable[[int, NativeError], Awaitable[object]]
+OnImageError = Callable[[int, NativeError], Awaitable[object]]
 
 
 class Wire(Protocol):
@@ -42,10 +49,10 @@ class Wire(Protocol):
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray: ...
 
 
-class Passage:
+class MemoryTransfer:
     """A guest memory transfer in progress."""
 
-    def __init__(self, pages: Pages, qemu: socket.socket) -> None:
+    def __init__(self, pages: PageStream, qemu: socket.socket) -> None:
         self._pages = pages
         self._qemu = qemu
 
@@ -53,7 +60,7 @@ class Passage:
         """Return the socket descriptor to pass to QEMU."""
         return self._qemu.fileno()
 
-    def given(self) -> None:
+    def close_qemu_socket(self) -> None:
         """Close this process's copy of QEMU's socket, so that QEMU's close ends the stream."""
         self._qemu.close()
 
@@ -62,13 +69,13 @@ class Passage:
 
 
 @contextlib.asynccontextmanager
-async def sending(
+async def send_memory(
     wire: Wire,
     budget: int,
     limit: int = 0,
     indexes: Sequence[Path] = (),
     ask: Callable[[int], Awaitable[int]] | None = None,
-) -> AsyncIterator[Passage]:
+) -> AsyncIterator[MemoryTransfer]:
     """Relay the source QEMU's migration stream to *wire*; exiting the context aborts it.
 
     Args:
@@ -81,75 +88,77 @@ async def sending(
         opened = [
             await stack.enter_async_context(await trio.open_file(path, "rb")) for path in indexes
         ]
-        pages = Pages([file.fileno() for file in opened])
+        pages = PageStream([file.fileno() for file in opened])
 
         def run(near: int) -> None:
             pages.send(near, wire.fileno(), budget, limit)
 
-        async def back(near: trio.SocketStream) -> None:
-            while data := await wire.receive_some(PIECE):
+        async def relay_return_path(near: trio.SocketStream) -> None:
+            while data := await wire.receive_some(READ_BYTES):
                 await near.send_all(data)
 
-        async def follow() -> None:
+        async def track_image_reads() -> None:
             read = 0
             try:
                 while ask is not None:
                     read = await ask(read)
-                    pages.read(read)
+                    pages.set_pages_read(read)
             except NovaCronError:
                 pass  # a lost peer is detected elsewhere
             finally:
-                pages.read(ENDLESS)
+                pages.set_pages_read(UNLIMITED_PAGES)
 
         async with (
-            _joined(pages, run, back, wire, outward=True) as passage,
+            _open_relay(pages, run, relay_return_path, wire, outward=True) as passage,
             trio.open_nursery() as nursery,
         ):
-            nursery.start_soon(follow)
+            nursery.start_soon(track_image_reads)
             yield passage
             nursery.cancel_scope.cancel()
 
 
 @contextlib.asynccontextmanager
-async def receiving(
+async def receive_memory(
     wire: Wire,
     memory: int,
     images: Sequence[int] = (),
-    damaged: Damaged | None = None,
-) -> AsyncIterator[Passage]:
+    damaged: OnImageError | None = None,
+) -> AsyncIterator[MemoryTransfer]:
     """Relay *wire* to the destination QEMU, whose guest RAM is the descriptor *memory*.
 
     Args:
       images: Sockets that serve the images of the sender's *indexes*, in the same order.
       damaged: Called with an unusable image's number and error, before the stream is closed.
     """
-    pages = Pages(images)
+    pages = PageStream(images)
     size = os.fstat(memory).st_size
     with mmap.mmap(memory, size, mmap.MAP_SHARED, mmap.PROT_READ | mmap.PROT_WRITE) as mapped:
 
         def run(near: int) -> None:
             pages.receive(wire.fileno(), near, mapped)
 
-        async def back(near: trio.SocketStream) -> None:
-            while data := await near.receive_some(PIECE):
+        async def relay_return_path(near: trio.SocketStream) -> None:
+            while data := await near.receive_some(READ_BYTES):
                 await wire.send_all(data)
 
-        async with _joined(pages, run, back, wire, images, damaged, outward=False) as passage:
+        async with _open_relay(
+            pages, run, relay_return_path, wire, images, damaged, outward=False
+        ) as passage:
             yield passage
 
 
-async def index(server: socket.socket, ranges: Sequence[tuple[int, int]], file: int) -> None:
+async def index_image(server: socket.socket, ranges: Sequence[tuple[int, int]], file: int) -> None:
     """Write an index of an image's block offsets to *file*; raise NativeError on I/O errors."""
 
-    async def end_early() -> None:
+    async def shut_down_on_cancel() -> None:
         try:
             await trio.sleep_forever()
         finally:
-            _shut(server, socket.SHUT_RDWR)
+            _shutdown_socket(server, socket.SHUT_RDWR)
 
     failed: NativeError | None = None
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(end_early)
+        nursery.start_soon(shut_down_on_cancel)
         try:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(_index, server.fileno(), ranges, file)
@@ -162,24 +171,24 @@ async def index(server: socket.socket, ranges: Sequence[tuple[int, int]], file: 
 
 
 @contextlib.asynccontextmanager
-async def _joined(
-    pages: Pages,
+async def _open_relay(
+    pages: PageStream,
     run: Callable[[int], None],
-    back: Callable[[trio.SocketStream], Awaitable[None]],
+    relay_return_path: Callable[[trio.SocketStream], Awaitable[None]],
     wire: Wire,
     images: Sequence[int] = (),
-    damaged: Damaged | None = None,
+    damaged: OnImageError | None = None,
     *,
     outward: bool,
-) -> AsyncIterator[Passage]:
-    ours, qemus = socket.socketpair()
+) -> AsyncIterator[MemoryTransfer]:
+    ours, qemu_socket = socket.socketpair()
     # Lets QEMU keep writing while earlier data is encoded.
-    _buffer(qemus, BUFFER)
+    _set_send_buffer(qemu_socket, BUFFER_BYTES)
     near = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
-    wired = socket.socket(fileno=os.dup(wire.fileno()))
+    wire_socket = socket.socket(fileno=os.dup(wire.fileno()))
     # Keeps the link busy while the next batch is encoded.
-    _buffer(wired, BUFFER // 2)
-    ends_at = wired if outward else ours
+    _set_send_buffer(wire_socket, BUFFER_BYTES // 2)
+    ends_at = wire_socket if outward else ours
     served = [] if outward else [socket.socket(fileno=os.dup(image)) for image in images]
 
     async def forward() -> None:
@@ -190,43 +199,43 @@ async def _joined(
             if damaged is not None and pages.damaged is not None:
                 await damaged(pages.damaged, exc)
             # Both QEMUs then see the failure and report it.
-            for end in (ours, wired):
-                _shut(end, socket.SHUT_RDWR)
+            for end in (ours, wire_socket):
+                _shutdown_socket(end, socket.SHUT_RDWR)
         finally:
-            _shut(ends_at, socket.SHUT_WR)
+            _shutdown_socket(ends_at, socket.SHUT_WR)
 
     async def backward() -> None:
         with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-            await back(near)
+            await relay_return_path(near)
         if outward:
             # After its last write, QEMU only watches the return path.
-            _shut(ours, socket.SHUT_WR)
+            _shutdown_socket(ours, socket.SHUT_WR)
 
     try:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(forward)
             nursery.start_soon(backward)
             try:
-                yield Passage(pages, qemus)
+                yield MemoryTransfer(pages, qemu_socket)
             finally:
-                _shut(ours, socket.SHUT_RDWR)
-                for end in (wired, *served):
-                    _shut(end, socket.SHUT_RDWR)
+                _shutdown_socket(ours, socket.SHUT_RDWR)
+                for end in (wire_socket, *served):
+                    _shutdown_socket(end, socket.SHUT_RDWR)
                 nursery.cancel_scope.cancel()
     finally:
-        for end in (qemus, wired, *served):
+        for end in (qemu_socket, wire_socket, *served):
             end.close()
         with trio.CancelScope(shield=True):
             await near.aclose()
 
 
-def _buffer(end: socket.socket, size: int) -> None:
+def _set_send_buffer(end: socket.socket, size: int) -> None:
     # Only root may exceed the system limit (SO_SNDBUFFORCE).
     for option in (socket.SO_SNDBUF, SO_SNDBUFFORCE):
         with contextlib.suppress(OSError):
             end.setsockopt(socket.SOL_SOCKET, option, size)
 
 
-def _shut(end: socket.socket, how: int) -> None:
+def _shutdown_socket(end: socket.socket, how: int) -> None:
     with contextlib.suppress(OSError):
         end.shutdown(how)

@@ -352,7 +352,7 @@ def chunk_count(size: int, chunk_bytes: int) -> int:
     return -(-size // chunk_bytes)
 
 
-def fault_of_size(size: int, chunk_bytes: int) -> str:
+def validate_size(size: int, chunk_bytes: int) -> str:
     """Return why a file of *size* bytes is too large to transfer, or "" if it is not."""
     if chunk_count(size, chunk_bytes) <= MAX_CHUNKS:
         return ""

@@ -50,7 +50,7 @@ def to_wire(message: Message) -> dict[str, Any]:
     kind = type(message)
     body: dict[str, Any] = {}
     for name, value in message._asdict().items():
-        plain = _plain(value)
+        plain = _to_wire_value(value)
         fault = kind.checks[name](plain)
         if fault:
             raise MessageError(f"cannot send {kind.__name__}", why=f"{name} {fault}")
@@ -58,11 +58,11 @@ def to_wire(message: Message) -> dict[str, Any]:
     return body
 
 
-def _plain(value: Any) -> Any:
+def _to_wire_value(value: Any) -> Any:
     if isinstance(value, Message):
         return to_wire(value)
     if type(value) in (list, tuple):
-        return [_plain(item) for item in value]
+        return [_to_wire_value(item) for item in value]
     if type(value) is bytearray:
         return bytes(value)
     return value
@@ -86,13 +86,13 @@ def unpack(kind: type[M], body: bytes) -> M:
 
 def from_wire(kind: type[M], value: Any) -> M:
     """Build a message of type *kind* from a map; raise MessageError if it is invalid."""
-    fault = fault_of(kind, value)
+    fault = validate_fields(kind, value)
     if fault:
         raise MessageError(f"the peer sent an invalid {kind.__name__} message", why=fault)
     return kind._read(value)
 
 
-def fault_of(kind: type[Message], value: Any) -> str:
+def validate_fields(kind: type[Message], value: Any) -> str:
     if type(value) is not dict:
         return "the value is not a map"
     if missing := sorted(kind.checks.keys() - value.keys()):
@@ -165,7 +165,7 @@ def list_of(inner: Check, max_items: int, min_items: int = 0) -> Check:
 
 def nested(kind: type[Message]) -> Check:
     def check(value: Any) -> str:
-        fault = fault_of(kind, value)
+        fault = validate_fields(kind, value)
         return f"is invalid: {fault}" if fault else ""
 
     return check

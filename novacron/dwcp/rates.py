@@ -15,7 +15,7 @@ class Meter:
     def __init__(self) -> None:
         self._samples: deque[tuple[float, int]] = deque()
 
-    def note(self, now: float, count: int) -> None:
+    def record(self, now: float, count: int) -> None:
         samples = self._samples
         if samples and count < samples[-1][1]:
             samples.clear()  # the counter was reset
@@ -31,7 +31,7 @@ class Meter:
         (begin, first), (_, last) = self._samples[0], self._samples[-1]
         return (last - first) / max(now - begin, 1e-3)
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         self._samples.clear()
 
 
@@ -42,7 +42,7 @@ def eta_seconds(left: int, rate: float) -> float | None:
     return left / rate if rate > 0 else None
 
 
-def shares(limit_bps: int, large: int, small: bool) -> int:
+def split_limit(limit_bps: int, large: int, small: bool) -> int:
     """Split *limit_bps* equally among *large* objects and the group of small ones; 0 for none.
 
     The engine has no per-transfer limit, as a shared bucket would add a contended lock per chunk.

@@ -57,7 +57,7 @@ def difference(bits: Bits, without: Bits) -> bytes:
     return left.to_bytes(len(bits), "little")
 
 
-def runs_of(bits: Bits, chunks: int) -> Iterator[Run]:
+def iter_runs(bits: Bits, chunks: int) -> Iterator[Run]:
     """Yield the maximal runs of set bits below *chunks*, in order."""
     first = count = 0
     for begin, size, value in _stretches(bits):
@@ -81,7 +81,7 @@ def missing_runs(bits: Bits, first: int, count: int) -> Iterator[Run]:
     mask = ((1 << count) - 1) << (first % 8)
     missing = mask & ~int.from_bytes(bits[begin:end], "little")
     part = missing.to_bytes(end - begin, "little")
-    for start, length in runs_of(part, (end - begin) * 8):
+    for start, length in iter_runs(part, (end - begin) * 8):
         yield begin * 8 + start, length
 
 
@@ -96,7 +96,7 @@ def _stretches(bits: Bits) -> Iterator[tuple[int, int, bool]]:
                 yield begin + bit, 1, bool(value >> bit & 1)
 
 
-def bits_of(runs: Iterable[Run], chunks: int) -> bytearray:
+def bitmap_from_runs(runs: Iterable[Run], chunks: int) -> bytearray:
     """Build a bitmap of *chunks* bits with *runs* set."""
     bits = bytearray(bitmap_bytes(chunks))
     for first, count in runs:
@@ -106,7 +106,7 @@ def bits_of(runs: Iterable[Run], chunks: int) -> bytearray:
 
 def sum_over(bits: Bits, values: array[int]) -> int:
     """Return the sum of the per-chunk *values* over the chunks set in *bits*."""
-    return sum(sum(values[first : first + count]) for first, count in runs_of(bits, len(values)))
+    return sum(sum(values[first : first + count]) for first, count in iter_runs(bits, len(values)))
 
 
 # --- Packed -----------------------------------------------------------------------------------
@@ -117,7 +117,7 @@ def pack_runs(runs: Iterable[Run]) -> bytes:
     packed = bytearray()
     end = 0
     for first, count in runs:
-        packed += pack_number(first - end) + pack_number(count)
+        packed += pack_varint(first - end) + pack_varint(count)
         end = first + count
     return bytes(packed)
 
@@ -126,8 +126,8 @@ def unpack_runs(packed: Bits | memoryview, chunks: int) -> Iterator[Run]:
     """Lazily decode packed runs; raise ValueError if not canonical or beyond *chunks*."""
     end, position, size = 0, 0, len(packed)
     while position < size:
-        gap, position = read_number(packed, position)
-        count, position = read_number(packed, position)
+        gap, position = read_varint(packed, position)
+        count, position = read_varint(packed, position)
         if not count or (end and not gap):
             raise ValueError("a run of chunks is empty or adjacent to the previous one")
         first, end = end + gap, end + gap + count
@@ -136,7 +136,7 @@ def unpack_runs(packed: Bits | memoryview, chunks: int) -> Iterator[Run]:
         yield first, count
 
 
-def pack_number(value: int) -> bytes:
+def pack_varint(value: int) -> bytes:
     encoded = bytearray()
     while value > 0x7F:
         encoded.append(value & 0x7F | 0x80)
@@ -145,7 +145,7 @@ def pack_number(value: int) -> bytes:
     return bytes(encoded)
 
 
-def read_number(data: Bits | memoryview, position: int) -> tuple[int, int]:
+def read_varint(data: Bits | memoryview, position: int) -> tuple[int, int]:
     value = 0
     for index in range(_MAX_NUMBER_BYTES):
         if position + index >= len(data):

@@ -32,7 +32,7 @@ _INLINE_CHUNKS: Final = 4096
 """Up to this many leaves, a thread costs more than the hash."""
 
 
-def root_of(size: int, chunk_bytes: int, leaves: array[int]) -> bytes:
+def tree_hash(size: int, chunk_bytes: int, leaves: array[int]) -> bytes:
     """Compute an object's tree hash; raise ValueError unless there is one leaf per chunk."""
     if len(leaves) != (chunks := -(-size // chunk_bytes)):
         raise ValueError(f"got {len(leaves)} checksums for {chunks} chunks")
@@ -46,8 +46,8 @@ def root_of(size: int, chunk_bytes: int, leaves: array[int]) -> bytes:
 async def compute_root(size: int, chunk_bytes: int, leaves: array[int]) -> bytes:
     """Compute an object's tree hash, in a worker thread if the object is large."""
     if len(leaves) <= _INLINE_CHUNKS:
-        return root_of(size, chunk_bytes, leaves)
-    return await trio.to_thread.run_sync(root_of, size, chunk_bytes, leaves)
+        return tree_hash(size, chunk_bytes, leaves)
+    return await trio.to_thread.run_sync(tree_hash, size, chunk_bytes, leaves)
 
 
 @lru_cache(maxsize=16)

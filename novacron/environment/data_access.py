@@ -13,7 +13,7 @@ from novacron.errors import (
     NotFoundError,
     UnavailableError,
 )
-from novacron.lock import who_may, who_should
+from novacron.lock import describe_owner, permission_remedy
 
 PROBE_BYTES = 4096
 """One block, because a full file system can still create an empty file."""
@@ -52,8 +52,8 @@ def data_directory_error(doing: str, path: Path, exc: OSError) -> DataDirectoryE
     if exc.errno in (errno.EACCES, errno.EPERM):
         return DataDirectoryDeniedError(
             what,
-            why=f"permission denied to user {os.geteuid()}; {who_may(path)}",
-            remedy=f"{who_should(path)}, or set system.data_dir to a directory this user can write to",
+            why=f"permission denied to user {os.geteuid()}; {describe_owner(path)}",
+            remedy=f"{permission_remedy(path)}, or set system.data_dir to a directory this user can write to",
             key=key,
         )
     if exc.errno == errno.EROFS:
@@ -64,7 +64,9 @@ def data_directory_error(doing: str, path: Path, exc: OSError) -> DataDirectoryE
             key=key,
         )
     if exc.errno in (errno.ENOSPC, errno.EDQUOT):
-        full = "the disk quota is exceeded" if exc.errno == errno.EDQUOT else _what_is_full(path)
+        full = (
+            "the disk quota is exceeded" if exc.errno == errno.EDQUOT else _explain_no_space(path)
+        )
         return DataDirectoryFullError(
             what,
             why=full,
@@ -114,7 +116,7 @@ def check_writable(directory: Path) -> None:
         raise data_directory_error(doing, directory, exc) from exc
 
 
-def _what_is_full(path: Path) -> str:
+def _explain_no_space(path: Path) -> str:
     try:
         status = os.statvfs(path if path.exists() else path.parent)
     except OSError:

@@ -23,21 +23,21 @@ from novacron.component import (
 from novacron.config.schema import DwcpSettings, ResourcesSettings
 from novacron.data_directory import DataDirectory
 from novacron.environment.fact import PENDING, Fact, FactUnknownError, Probe, Prober, Value
-from novacron.environment.machine import Machine
+from novacron.environment.host_files import HostFiles
 from novacron.environment.path import PathMeasure
 from novacron.environment.probes import PROBES
 from novacron.environment.probes.network import fastest_bps
 
 if TYPE_CHECKING:
     from novacron.environment.modes.track import Mode, PathMode
-    from novacron.environment.modes.watch import ModeWatch
+    from novacron.environment.modes.watch import ModeMonitor
 
 logger = logging.getLogger("novacron.environment")
 
-PATIENCE = 30.0
+READY_WAIT_SECONDS = 30.0
 """How long deferred probes wait for READY; the default of ``boot.deadlines.total``."""
 
-START_POLL = 0.1
+READY_POLL_SECONDS = 0.1
 """Polled because there is no event for READY, and the delay is not critical."""
 
 
@@ -66,18 +66,18 @@ class Environment(ObservableComponent):
         self._settings = settings
         self._dwcp = dwcp
         self._view = view
-        self._machine = Machine(data_directory=str(data_directory.root))
+        self._host = HostFiles(data_directory=str(data_directory.root))
         self._facts: dict[str, Fact] = {}
         # Survives a component restart, because it tracks probes that still hang.
-        self._prober = Prober(self._machine, settings.probe_timeout)
+        self._prober = Prober(self._host, settings.probe_timeout)
         self._nursery: trio.Nursery | None = None
-        self._told_native = False
+        self._warned_native = False
         # Also survives a restart, which does not change the paths.
-        self._watch: ModeWatch | None = None
+        self._watch: ModeMonitor | None = None
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         self._facts = {probe.name: PENDING for probe in self.probes}
-        self._wanted = trio.Event()
+        self._facts_requested = trio.Event()
         self._nursery = nursery
         self._start_round()
 
@@ -93,8 +93,8 @@ class Environment(ObservableComponent):
 
         Raises FactUnknownError if the component is not running.
         """
-        self._running()
-        self._wanted.set()
+        self._require_nursery()
+        self._facts_requested.set()
         await self._round.wait()
         return self.facts()
 
@@ -104,7 +104,7 @@ class Environment(ObservableComponent):
         A call during a round joins that round, so callers cannot pile up threads. Raises
         FactUnknownError if the component is not running.
         """
-        self._running()
+        self._require_nursery()
         if self._round.is_set():
             self._start_round()
         return await self.wait_facts()
@@ -114,50 +114,50 @@ class Environment(ObservableComponent):
     @property
     def mode(self) -> Mode:
         """The node's current network mode."""
-        return self._modes().mode
+        return self._mode_tracker().mode
 
     def observe_path(self, measure: PathMeasure) -> None:
         """Record a new path measurement, which may change the path's and the node's mode."""
-        self._modes().observe(measure, rdma=self.rdma_present())
+        self._mode_tracker().observe(measure, rdma=self.rdma_present())
 
     def forget_path(self, peer: str) -> None:
         """Stop tracking the path to *peer*, if it is tracked."""
-        self._modes().forget(peer)
+        self._mode_tracker().forget(peer)
 
     def review_modes(self) -> None:
         """Re-evaluate the network modes; call periodically, as cool-downs end and facts arrive."""
-        watch = self._modes()
-        self._tell_devices(watch)
+        watch = self._mode_tracker()
+        self._report_devices(watch)
         watch.review()
 
     def path_mode(self, peer: str) -> PathMode | None:
         """Return the network mode of the path to *peer*, or None if it was never observed."""
-        return self._modes().path(peer)
+        return self._mode_tracker().path(peer)
 
-    def mode_is_near(self, peer: str, newest_us: float) -> bool:
+    def may_change_mode(self, peer: str, newest_us: float) -> bool:
         """Return whether a round trip of *newest_us* suggests that the path's mode may change."""
-        return self._modes().is_near(peer, newest_us)
+        return self._mode_tracker().may_change(peer, newest_us)
 
     def mode_report(self) -> JsonObject:
         """Return the node's mode, each path's measurements and scores, and recent switches."""
         self.review_modes()
-        return self._modes().as_json()
+        return self._mode_tracker().as_json()
 
     def rdma_present(self) -> bool | None:
         """Return whether this node has an RDMA device, or None if that is unknown."""
         devices = self._rdma_devices()
         return None if devices is None else bool(devices)
 
-    def _modes(self) -> ModeWatch:
+    def _mode_tracker(self) -> ModeMonitor:
         """Return the network mode tracker, importing it on first use to keep boot fast."""
         if self._watch is None:
-            from novacron.environment.modes.watch import ModeWatch
+            from novacron.environment.modes.watch import ModeMonitor
 
-            self._watch = ModeWatch(self._dwcp)
-            self._tell_devices(self._watch)
+            self._watch = ModeMonitor(self._dwcp)
+            self._report_devices(self._watch)
         return self._watch
 
-    def _tell_devices(self, watch: ModeWatch) -> None:
+    def _report_devices(self, watch: ModeMonitor) -> None:
         if self._facts.get("rdma", PENDING) == PENDING:
             return
         interfaces = self._facts.get("interfaces", PENDING)
@@ -166,7 +166,7 @@ class Environment(ObservableComponent):
             if interfaces.state == "known"
             else None
         )
-        watch.know_devices(self._rdma_devices(), fastest)
+        watch.set_devices(self._rdma_devices(), fastest)
 
     def _rdma_devices(self) -> list[str] | None:
         fact = self._facts.get("rdma", PENDING)
@@ -176,7 +176,7 @@ class Environment(ObservableComponent):
 
     async def health_check(self, depth: HealthDepth) -> Health:
         if depth is not HealthDepth.SHALLOW:
-            self._tell_native()
+            self._warn_if_native_missing()
         unknown = [name for name, fact in self._facts.items() if fact.state == "unknown"]
         if not unknown:
             return Health(HealthState.HEALTHY, details={"facts": len(self._facts)})
@@ -197,17 +197,17 @@ class Environment(ObservableComponent):
             },
         }
 
-    def _tell_native(self) -> None:
+    def _warn_if_native_missing(self) -> None:
         """Warn once, before READY, if the C library is missing, which would go unnoticed."""
-        if self._told_native:
+        if self._warned_native:
             return
         try:
             native()
         except NativeUnavailableError as exc:
-            self._told_native = True
+            self._warned_native = True
             self._view.warn(str(exc))
 
-    def _running(self) -> trio.Nursery:
+    def _require_nursery(self) -> trio.Nursery:
         if self._nursery is None:
             raise FactUnknownError(
                 "cannot probe the host",
@@ -217,16 +217,16 @@ class Environment(ObservableComponent):
         return self._nursery
 
     def _start_round(self) -> None:
-        nursery = self._running()
+        nursery = self._require_nursery()
         self._round = trio.Event()
         nursery.start_soon(self._probe_all, self._round)
 
     async def _probe_all(self, done: trio.Event) -> None:
         async with trio.open_nursery() as nursery:
-            quick = [probe for probe in self.probes if not probe.patient]
+            quick = [probe for probe in self.probes if not probe.deferred]
             nursery.start_soon(self._prober.run, quick, self._facts)
-            if patient := [probe for probe in self.probes if probe.patient]:
-                await self._wait_started()
+            if patient := [probe for probe in self.probes if probe.deferred]:
+                await self._wait_until_ready()
                 await self._prober.run(patient, self._facts)
         done.set()
         for name, fact in self._facts.items():
@@ -237,8 +237,8 @@ class Environment(ObservableComponent):
                     extra={"fact": name, "reason": fact.reason, "took_ms": fact.took_ms},
                 )
 
-    async def _wait_started(self) -> None:
-        with trio.move_on_after(PATIENCE):
-            while not self._wanted.is_set() and self._view.state is NodeState.STARTING:
-                with trio.move_on_after(START_POLL):
-                    await self._wanted.wait()
+    async def _wait_until_ready(self) -> None:
+        with trio.move_on_after(READY_WAIT_SECONDS):
+            while not self._facts_requested.is_set() and self._view.state is NodeState.STARTING:
+                with trio.move_on_after(READY_POLL_SECONDS):
+                    await self._facts_requested.wait()

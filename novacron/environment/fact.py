@@ -15,7 +15,7 @@ from typing import Any
 
 import trio
 
-from novacron.environment.machine import Machine
+from novacron.environment.host_files import HostFiles
 from novacron.errors import EnvironmentProbeError, NovaCronError, UnavailableError
 from novacron.record import Record
 
@@ -33,8 +33,8 @@ class Probe(Record):
     """A host probe. ``detect`` runs in a worker thread; any exception makes the fact unknown."""
 
     name: str
-    ask: Callable[[Machine], Value]
-    patient: bool = False
+    detect: Callable[[HostFiles], Value]
+    deferred: bool = False
     """Whether to wait until the node is READY, because the probe has a slow import."""
 
 
@@ -49,15 +49,15 @@ class Fact(Record):
 PENDING = Fact("pending")
 
 
-GRACE = 0.02
+GRACE_SECONDS = 0.02
 """Five times what one thread needs for all probes, and a hundredth of their timeout."""
 
 
 class Prober:
     """Runs probes in threads with a *timeout* in seconds, and tracks those that still hang."""
 
-    def __init__(self, machine: Machine, timeout: float) -> None:
-        self._machine = machine
+    def __init__(self, host: HostFiles, timeout: float) -> None:
+        self._host = host
         self._timeout = timeout
         self.hanging: dict[str, float] = {}
         """Probes whose thread has not returned, with the start time of their round."""
@@ -86,7 +86,7 @@ class Prober:
                     return
                 self.hanging[probe.name] = now
                 began = time.perf_counter()
-                fact = _answer(probe, self._machine)
+                fact = _run_probe(probe, self._host)
                 took = round((time.perf_counter() - began) * 1000, 3)
                 self.hanging.pop(probe.name, None)
                 with lock:
@@ -102,7 +102,7 @@ class Prober:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(thread)
-                with trio.move_on_after(min(GRACE, self._timeout / 2)):
+                with trio.move_on_after(min(GRACE_SECONDS, self._timeout / 2)):
                     await ended.wait()
                 for _ in range(len(waiting)):
                     nursery.start_soon(thread)
@@ -115,9 +115,9 @@ class Prober:
         facts.update(dict.fromkeys(late, Fact("unknown", None, reason, self._timeout * 1000)))
 
 
-def _answer(probe: Probe, machine: Machine) -> Fact:
+def _run_probe(probe: Probe, host: HostFiles) -> Fact:
     try:
-        return Fact("known", probe.ask(machine))
+        return Fact("known", probe.detect(host))
     except NovaCronError as exc:
         return Fact("unknown", reason=str(exc))
     except OSError as exc:

@@ -8,13 +8,13 @@ from novacron.units import GIB
 
 CLASSES = ("below minimum", "minimum", "recommended", "enterprise")
 
-CPUS = (4, 8, 32)
+CPU_COUNTS = (4, 8, 32)
 MEMORY_BYTES = (8 * GIB, 16 * GIB, 64 * GIB)
 DISK_BYTES = (100 * GIB, 500 * GIB, 2048 * GIB)
-NETWORK_BPS = (10**9, 10**10, 10**11)
+NETWORK_BITS_PER_SECOND = (10**9, 10**10, 10**11)
 """Thresholds of minimum, recommended and enterprise. The enforced minimum is configured."""
 
-ALLOWANCE = 0.07
+SIZE_TOLERANCE = 0.07
 """Fraction by which a host may fall short of its nominal size. Firmware and kernel reserve 2 to 5 %
 of memory, a file system 2 % of its device, and disks are sold in powers of ten."""
 
@@ -38,17 +38,17 @@ class Shortfall(Record):
 def classify(measured: Measured) -> dict[str, str]:
     """Return the class of each resource (or ``unknown``), and the lowest known one as ``host``."""
     grades = {
-        "cpus": _grade(measured.cpus, CPUS, 0.0),
-        "memory": _grade(measured.memory_bytes, MEMORY_BYTES, ALLOWANCE),
-        "disk": _grade(measured.disk_bytes, DISK_BYTES, ALLOWANCE),
-        "network": _grade(measured.network_bps, NETWORK_BPS, 0.0),
+        "cpus": _grade(measured.cpus, CPU_COUNTS, 0.0),
+        "memory": _grade(measured.memory_bytes, MEMORY_BYTES, SIZE_TOLERANCE),
+        "disk": _grade(measured.disk_bytes, DISK_BYTES, SIZE_TOLERANCE),
+        "network": _grade(measured.network_bps, NETWORK_BITS_PER_SECOND, 0.0),
     }
     known = [grade for grade in grades.values() if grade is not None]
     named = {name: "unknown" if g is None else CLASSES[g] for name, g in grades.items()}
     return {"host": CLASSES[min(known)] if known else "unknown", **named}
 
 
-def shortfalls(measured: Measured, minimum: ResourcesSettings) -> list[Shortfall]:
+def find_shortfalls(measured: Measured, minimum: ResourcesSettings) -> list[Shortfall]:
     """Return the measured resources that are below the minimum, beyond :data:`SIZE_TOLERANCE`."""
     found = []
     if measured.cpus is not None and measured.cpus < minimum.min_cpus:
@@ -59,12 +59,12 @@ def shortfalls(measured: Measured, minimum: ResourcesSettings) -> list[Shortfall
         ("resources.min_memory_bytes", "memory", measured.memory_bytes, minimum.min_memory_bytes),
         ("resources.min_disk_bytes", "disk", measured.disk_bytes, minimum.min_disk_bytes),
     ):
-        if have is not None and have < need * (1 - ALLOWANCE):
-            found.append(Shortfall(key, f"{size(have)} of {size(need)} {what}"))
+        if have is not None and have < need * (1 - SIZE_TOLERANCE):
+            found.append(Shortfall(key, f"{format_size(have)} of {format_size(need)} {what}"))
     return found
 
 
-def size(count: int) -> str:
+def format_size(count: int) -> str:
     """Format a byte count for display, such as ``7.6 GiB``."""
     value = float(count)
     for unit in ("bytes", "KiB", "MiB", "GiB"):

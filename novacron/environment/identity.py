@@ -33,7 +33,7 @@ from novacron.units import NodeId
 
 logger = logging.getLogger("novacron.environment.identity")
 
-FORMAT = 1
+FORMAT_VERSION = 1
 MAX_FILE_BYTES = 4096
 """A valid file is about 200 bytes."""
 
@@ -60,7 +60,7 @@ class IdentityConflictError(EnvironmentProbeError, ConflictError):
 
 def encode_identity(node_id: NodeId, created_at: float) -> bytes:
     """Encode the content of ``identity.json``, with a checksum against silent corruption."""
-    document = {"format": FORMAT, "node_id": node_id, "created_at": created_at}
+    document = {"format": FORMAT_VERSION, "node_id": node_id, "created_at": created_at}
     return (json.dumps({**document, "sha256": _digest(document)}, indent=2) + "\n").encode()
 
 
@@ -77,7 +77,7 @@ def decode_identity(data: bytes) -> NodeId:
     if not isinstance(document, dict):
         raise ValueError("the content is not a JSON object")
     digest = document.pop("sha256", None)
-    if document.get("format") != FORMAT:
+    if document.get("format") != FORMAT_VERSION:
         raise ValueError("unsupported file format")
     if digest != _digest(document):
         raise ValueError("checksum mismatch")
@@ -113,27 +113,27 @@ class Identity(Component):
 
         Raises an Identity…Error, leaving the file untouched, or DataDirectoryError on I/O errors.
         """
-        self._node_id = await trio.to_thread.run_sync(self._establish)
+        self._node_id = await trio.to_thread.run_sync(self._load_or_create)
 
     async def shutdown(self) -> None:
         """Do nothing, so that the identity stays available to components that stop later."""
 
     def preflight(self) -> None:
         """Check the identity without changing anything. Raises like :meth:`initialize`."""
-        self.foreseen()
+        self.peek_node_id()
 
-    def foreseen(self) -> NodeId | None:
+    def peek_node_id(self) -> NodeId | None:
         """Return the UUID that a boot would use, or None if it would create one. Read-only."""
-        stored = self._stored()
+        stored = self._load()
         if stored is not None:
             return stored
-        self._check_new()
+        self._check_first_boot()
         return NodeId(self._configured) if self._configured else None
 
-    def _establish(self) -> NodeId:
-        return self._stored() or self._create()
+    def _load_or_create(self) -> NodeId:
+        return self._load() or self._create()
 
-    def _stored(self) -> NodeId | None:
+    def _load(self) -> NodeId | None:
         path = self._data_directory.identity
         try:
             with open(path, "rb") as file:
@@ -160,7 +160,7 @@ class Identity(Component):
             )
         return stored
 
-    def _check_new(self) -> None:
+    def _check_first_boot(self) -> None:
         """Raise IdentityMissingError if a node has used this data directory before."""
         # Only a node that got past this component leaves a database behind.
         traces = self._data_directory.database / "novacron.db"
@@ -174,7 +174,7 @@ class Identity(Component):
             )
 
     def _create(self) -> NodeId:
-        self._check_new()
+        self._check_first_boot()
         path = self._data_directory.identity
         node_id = NodeId(self._configured or new_node_id())
         try:

@@ -8,9 +8,9 @@ DATACENTER = "datacenter"
 INTERNET = "internet"
 HYBRID = "hybrid"
 
-NEAR_US = 1_000.0
+NEAR_RTT_US = 1_000.0
 """A path below this round trip is within a datacenter: 100 km of fibre and back."""
-LOSSY = 0.001
+LOSSY_RATIO = 0.001
 """Segment loss from which a path counts as lossy."""
 
 

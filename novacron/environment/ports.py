@@ -17,7 +17,7 @@ from typing import Any, Final
 import trio
 
 from novacron.address import join_address
-from novacron.environment.machine import Machine
+from novacron.environment.host_files import HostFiles
 from novacron.errors import (
     ConflictError,
     DeniedError,
@@ -28,7 +28,7 @@ from novacron.errors import (
 )
 from novacron.record import Record
 
-LISTEN = "0A"
+TCP_LISTEN = "0A"
 """The state value in ``/proc/net/tcp``."""
 
 
@@ -63,19 +63,19 @@ class AddressInvalidError(NetworkError, InvalidError):
     code = "network.address_invalid"
 
 
-BACKLOG: Final = 4096
+BACKLOG_CONNECTIONS: Final = 4096
 """Beyond it, clients retry after a second or more. Linux caps it at net.core.somaxconn (4096)."""
 
-_TRIES: Final = 8
+_MAX_BIND_ATTEMPTS: Final = 8
 """Attempts to find a port that is free on several addresses."""
 
 
-class Listening:
+class ListeningSockets:
     """The bound sockets of one listener, which accept connections as one."""
 
     def __init__(self, sockets: Sequence[socket.socket]) -> None:
         for one in sockets:
-            one.listen(BACKLOG)
+            one.listen(BACKLOG_CONNECTIONS)
         self._sockets = list(sockets)
         self._ready = select.epoll() if len(self._sockets) > 1 else None
         for one in self._sockets:
@@ -120,7 +120,9 @@ class Listening:
         self._ready, self._sockets = None, []
 
 
-async def open_listening(asked: Listener, *, again: int = 0, both: bool = False) -> Listening:
+async def open_listening(
+    listener: Listener, *, previous_port: int = 0, dual_stack: bool = False
+) -> ListeningSockets:
     """Bind and listen; the caller closes the result. Port 0 picks one free port for all addresses.
 
     Args:
@@ -133,21 +135,21 @@ async def open_listening(asked: Listener, *, again: int = 0, both: bool = False)
     try:
         try:
             # A numeric address needs no name server, and so no thread.
-            found = _resolve(asked.address or None, socket.AI_NUMERICHOST)
+            found = _resolve(listener.address or None, socket.AI_NUMERICHOST)
         except socket.gaierror:
-            found = await trio.socket.getaddrinfo(asked.address, 0, type=socket.SOCK_STREAM)
+            found = await trio.socket.getaddrinfo(listener.address, 0, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as exc:
-        raise _lookup_error(asked, exc) from exc
+        raise _lookup_error(listener, exc) from exc
     # A port may be free on one address and taken on another.
-    for port in [asked.port] if asked.port else [again] + [0] * _TRIES:
+    for port in [listener.port] if listener.port else [previous_port] + [0] * _MAX_BIND_ATTEMPTS:
         try:
             with contextlib.ExitStack() as stack:
-                listening = Listening(_bind_all(found, port, stack, both=both))
+                listening = ListeningSockets(_bind_all(found, port, stack, dual_stack=dual_stack))
                 stack.pop_all()
                 return listening
         except OSError as exc:
             failure = exc
-    raise await trio.to_thread.run_sync(_bind_error, asked, failure, Machine()) from failure
+    raise await trio.to_thread.run_sync(_bind_error, listener, failure, HostFiles()) from failure
 
 
 def _resolve(host: str | None, flags: int = 0) -> Sequence[Any]:
@@ -157,14 +159,14 @@ def _resolve(host: str | None, flags: int = 0) -> Sequence[Any]:
 
 
 def _bind_all(
-    found: Sequence[Any], port: int, stack: contextlib.ExitStack, *, both: bool = False
+    found: Sequence[Any], port: int, stack: contextlib.ExitStack, *, dual_stack: bool = False
 ) -> list[socket.socket]:
     """Bind a socket to each ``getaddrinfo`` result in *found*; *stack* closes them."""
     places = dict.fromkeys((family, place) for family, _, _, _, place in found)
     sockets = []
     for family, (host, _, *rest) in places:
         try:
-            one = _bind(family, (host, port, *rest), both and len(places) == 1)
+            one = _bind(family, (host, port, *rest), dual_stack and len(places) == 1)
         except OSError as exc:
             if exc.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
                 raise
@@ -178,13 +180,13 @@ def _bind_all(
     return sockets
 
 
-def _bind(family: int, address: tuple[Any, ...], both: bool) -> socket.socket:
+def _bind(family: int, address: tuple[Any, ...], dual_stack: bool) -> socket.socket:
     one = socket.socket(family, socket.SOCK_STREAM)
     try:
         # TIME_WAIT connections of the previous run must not block a restart. On Linux this does not
         # let two listeners share the port.
         one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if family == socket.AF_INET6 and not both:
+        if family == socket.AF_INET6 and not dual_stack:
             one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         one.bind(address)
     except BaseException:
@@ -193,7 +195,7 @@ def _bind(family: int, address: tuple[Any, ...], both: bool) -> socket.socket:
     return one
 
 
-class Holder(Record):
+class PortOwner(Record):
     pid: int
     name: str
 
@@ -219,24 +221,24 @@ def parse_tcp_table(text: str) -> Iterator[Socket]:
             yield Socket(number, words[3], int(words[9]))
 
 
-def holders(port: int, machine: Machine) -> list[Holder]:
+def find_port_owners(port: int, host: HostFiles) -> list[PortOwner]:
     """Return the processes that listen on *port*; those of other users need CAP_SYS_PTRACE. Scans
     all of ``/proc``, so use it only on failure."""
     inodes = set()
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):
         with contextlib.suppress(OSError):
-            rows = parse_tcp_table(machine.read(table))
-            inodes |= {row.inode for row in rows if row.port == port and row.state == LISTEN}
+            rows = parse_tcp_table(host.read(table))
+            inodes |= {row.inode for row in rows if row.port == port and row.state == TCP_LISTEN}
     targets = {f"socket:[{inode}]" for inode in inodes}
     found = []
-    for pid in (entry for entry in machine.list("/proc") if entry.isdigit()):
-        if targets and _holds(int(pid), targets, machine):
+    for pid in (entry for entry in host.list("/proc") if entry.isdigit()):
+        if targets and _has_open_socket(int(pid), targets, host):
             with contextlib.suppress(OSError):
-                found.append(Holder(int(pid), machine.read(f"/proc/{pid}/comm").strip()))
+                found.append(PortOwner(int(pid), host.read(f"/proc/{pid}/comm").strip()))
     return sorted(found)
 
 
-def check_ports(listeners: Iterable[Listener], machine: Machine) -> None:
+def check_ports(listeners: Iterable[Listener], host: HostFiles) -> None:
     """Check that each listener's address and port can be bound. Blocks on name lookups.
 
     Raises one NetworkError for all failures, of the first non-retryable class, else the first.
@@ -244,7 +246,7 @@ def check_ports(listeners: Iterable[Listener], machine: Machine) -> None:
     problems: list[NovaCronError] = []
     for listener in listeners:
         try:
-            _try_bind(listener, machine)
+            _try_bind(listener, host)
         except NovaCronError as exc:
             problems.append(exc)
     if len(problems) == 1:
@@ -259,7 +261,7 @@ def check_ports(listeners: Iterable[Listener], machine: Machine) -> None:
         )
 
 
-def _try_bind(listener: Listener, machine: Machine) -> None:
+def _try_bind(listener: Listener, host: HostFiles) -> None:
     try:
         found = _resolve(listener.address)
     except (OSError, UnicodeError) as exc:
@@ -268,8 +270,8 @@ def _try_bind(listener: Listener, machine: Machine) -> None:
         with contextlib.ExitStack() as stack:
             _bind_all(found, listener.port, stack)
     except OSError as exc:
-        if exc.errno != errno.EADDRINUSE or not _is_ours(listener.port, machine):
-            raise _bind_error(listener, exc, machine) from exc
+        if exc.errno != errno.EADDRINUSE or not _is_own_port(listener.port, host):
+            raise _bind_error(listener, exc, host) from exc
 
 
 def _lookup_error(listener: Listener, exc: Exception) -> AddressInvalidError:
@@ -284,14 +286,14 @@ def _lookup_error(listener: Listener, exc: Exception) -> AddressInvalidError:
     )
 
 
-def _bind_error(listener: Listener, exc: OSError, machine: Machine) -> NetworkError:
+def _bind_error(listener: Listener, exc: OSError, host: HostFiles) -> NetworkError:
     """Convert a bind or listen error to a NetworkError. May block to find the port's owner."""
     section, address, port = listener
     what = f"cannot listen on {join_address(address, port)}"
     if exc.errno == errno.EADDRINUSE:
         return PortTakenError(
             what,
-            why=f"the port is in use by {_described(holders(port, machine), port)}",
+            why=f"the port is in use by {_describe_owners(find_port_owners(port, host), port)}",
             remedy=f"stop that process, or set {section}.port to another port (0 picks a free one)",
             key=f"{section}.port",
         )
@@ -315,13 +317,13 @@ def _bind_error(listener: Listener, exc: OSError, machine: Machine) -> NetworkEr
     return AddressInvalidError(what, why=exc.strerror or str(exc), remedy=remedy, key=key)
 
 
-def _is_ours(port: int, machine: Machine) -> bool:
+def _is_own_port(port: int, host: HostFiles) -> bool:
     """Return whether this process listens on *port*, as when a single component restarts."""
-    return any(holder.pid == os.getpid() for holder in holders(port, machine))
+    return any(holder.pid == os.getpid() for holder in find_port_owners(port, host))
 
 
-def _holds(pid: int, targets: set[str], machine: Machine) -> bool:
-    directory = machine.path(f"/proc/{pid}/fd")
+def _has_open_socket(pid: int, targets: set[str], host: HostFiles) -> bool:
+    directory = host.path(f"/proc/{pid}/fd")
     try:
         descriptors = os.listdir(directory)
     except OSError:
@@ -333,7 +335,7 @@ def _holds(pid: int, targets: set[str], machine: Machine) -> bool:
     return False
 
 
-def _described(found: list[Holder], port: int) -> str:
+def _describe_owners(found: list[PortOwner], port: int) -> str:
     if not found:
         return f"another process (as root, `ss -ltnp sport = :{port}` names it)"
     return ", ".join(f"pid {holder.pid} ({holder.name})" for holder in found)

@@ -40,11 +40,11 @@ from novacron.environment.host_class import (
     Measured,
     Shortfall,
     classify,
-    shortfalls,
-    size,
+    find_shortfalls,
+    format_size,
 )
+from novacron.environment.host_files import HostFiles
 from novacron.environment.identity import Identity
-from novacron.environment.machine import Machine
 from novacron.environment.ports import Listener, PortTakenError, check_ports
 from novacron.environment.probes import cgroup, hardware, storage
 from novacron.environment.probes.network import fastest_bps
@@ -69,7 +69,7 @@ class Survey(Record):
     free_disk_bytes: int
 
 
-END_OF_SHORTAGE = 1.1
+DISK_RECOVERY_FACTOR = 1.1
 """A shortage ends at this multiple of the minimum, so that a disk near the limit is logged once."""
 
 NOT_SURVEYED = Survey(Measured(), {}, 0)
@@ -114,12 +114,12 @@ class Resources(ObservableComponent):
             self._listeners.append(Listener("dwcp.amst", address, dwcp.amst.port))
         self._view = view
         self._environment = environment
-        self._machine = Machine(data_directory=str(data_directory.root))
+        self._host = HostFiles(data_directory=str(data_directory.root))
         self._survey = NOT_SURVEYED
-        self._missing: list[Shortfall] = []
+        self._shortfalls: list[Shortfall] = []
         self._disk = HEALTHY
         """The result of the last disk check, which runs twice a minute."""
-        self._short = False
+        self._disk_low = False
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Check the data directory, the listeners' ports and the host's size.
@@ -128,56 +128,59 @@ class Resources(ObservableComponent):
         """
         # One thread for all checks. A hung file system abandons it, and the start deadline reports
         # that.
-        self._compare(await trio.to_thread.run_sync(self._look, abandon_on_cancel=True))
-        self._judge()
+        self._record_survey(
+            await trio.to_thread.run_sync(self._inspect_host, abandon_on_cancel=True)
+        )
+        self._enforce_minimum()
 
-    def _compare(self, found: Survey) -> None:
+    def _record_survey(self, found: Survey) -> None:
         self._survey = found
-        self._missing = [
-            self._explained(missing) for missing in shortfalls(found.measured, self._settings)
+        self._shortfalls = [
+            self._with_reason(missing)
+            for missing in find_shortfalls(found.measured, self._settings)
         ]
 
     def preflight(self) -> None:
         """Run the checks of :meth:`initialize`, but allow ports that a running node may be using."""
         for listener in self._listeners:
             with contextlib.suppress(PortTakenError):
-                check_ports([listener], self._machine)
+                check_ports([listener], self._host)
         place = next(path for path in (self._root, *self._root.parents) if path.is_dir())
-        space = storage.measure(str(place))
-        self._check_free(place, space.free_bytes)
-        self._compare(survey(self._machine, space))
-        if self._missing and self.strict:
-            raise self._too_small()
+        space = storage.measure_space(str(place))
+        self._check_free_space(place, space.free_bytes)
+        self._record_survey(survey_host(self._host, space))
+        if self._shortfalls and self.strict:
+            raise self._below_minimum_error()
 
     async def shutdown(self) -> None:
-        self._missing = []
+        self._shortfalls = []
 
     async def health_check(self, depth: HealthDepth) -> Health:
         if depth is not HealthDepth.SHALLOW:
-            self._disk = await self._look_at_disk(depth.deadline / 2)
+            self._disk = await self._check_disk_space(depth.deadline / 2)
         return self._disk
 
-    async def _look_at_disk(self, deadline: float) -> Health:
+    async def _check_disk_space(self, deadline: float) -> Health:
         with trio.move_on_after(deadline):
             try:
                 space = await trio.to_thread.run_sync(
-                    storage.measure, str(self._root), abandon_on_cancel=True
+                    storage.measure_space, str(self._root), abandon_on_cancel=True
                 )
             except OSError as exc:
                 return Health(
                     HealthState.DEGRADED, f"cannot check the data directory's disk: {exc.strerror}"
                 )
             least = self._settings.min_free_disk_bytes
-            free = f"{size(space.free_bytes)} free in {self._root}"
-            if space.free_bytes >= (least * END_OF_SHORTAGE if self._short else least):
-                if self._short:
+            free = f"{format_size(space.free_bytes)} free in {self._root}"
+            if space.free_bytes >= (least * DISK_RECOVERY_FACTOR if self._disk_low else least):
+                if self._disk_low:
                     logger.info("disk space has recovered: %s", free)
-                self._short = False
+                self._disk_low = False
                 return HEALTHY
-            why = f"{free}, less than resources.min_free_disk_bytes ({size(least)})"
-            if not self._short:
+            why = f"{free}, less than resources.min_free_disk_bytes ({format_size(least)})"
+            if not self._disk_low:
                 logger.error("the disk is full: %s; free some space before changes fail", why)
-            self._short = True
+            self._disk_low = True
             # Not unhealthy: stopping the node frees nothing, and its VMs may still be running.
             return Health(HealthState.DEGRADED, why)
         return Health(HealthState.DEGRADED, f"the disk of {self._root} is not responding")
@@ -195,60 +198,60 @@ class Resources(ObservableComponent):
             "limited_by": dict(self._survey.reasons),
             "free_disk_bytes": self._survey.free_disk_bytes,
             "enforce": "strict" if self.strict else "warn",
-            "shortfalls": [missing._asdict() for missing in self._missing],
+            "shortfalls": [missing._asdict() for missing in self._shortfalls],
         }
 
-    def _look(self) -> Survey:
+    def _inspect_host(self) -> Survey:
         check_writable(self._root)
         try:
-            space = storage.measure(str(self._root))
+            space = storage.measure_space(str(self._root))
         except OSError as exc:
             raise data_directory_error("measure the data directory", self._root, exc) from exc
-        self._check_free(self._root, space.free_bytes)
-        check_ports(self._listeners, self._machine)
-        return survey(self._machine, space)
+        self._check_free_space(self._root, space.free_bytes)
+        check_ports(self._listeners, self._host)
+        return survey_host(self._host, space)
 
-    def _check_free(self, root: Path, free_bytes: int) -> None:
+    def _check_free_space(self, root: Path, free_bytes: int) -> None:
         least = self._settings.min_free_disk_bytes
         if free_bytes < least:
             raise DataDirectoryFullError(
                 f"too little free space in {root}",
-                why=f"{size(free_bytes)} free, {size(least)} needed",
+                why=f"{format_size(free_bytes)} free, {format_size(least)} needed",
                 remedy="free some space, set system.data_dir to a larger file system, or lower "
                 "resources.min_free_disk_bytes",
                 key="resources.min_free_disk_bytes",
             )
 
-    def _explained(self, missing: Shortfall) -> Shortfall:
+    def _with_reason(self, missing: Shortfall) -> Shortfall:
         field = missing.key.removeprefix("resources.min_")
         reason = self._survey.reasons.get(field)
         return missing._replace(text=f"{missing.text} ({reason})") if reason else missing
 
-    def _judge(self) -> None:
+    def _enforce_minimum(self) -> None:
         grades = classify(self._survey.measured)
         logger.info("host class: %s", grades["host"], extra={"host_class": grades})
         for field, value in self._survey.measured._asdict().items():
             if value is None and field != "network_bps":
-                self._warn(
+                self._warn_once(
                     f"cannot determine the host's {field.removesuffix('_bytes')}, so it was not checked: {self._survey.reasons.get(field, 'unknown reason')}"
                 )
-        if not self._missing:
+        if not self._shortfalls:
             return
-        error = self._too_small()
+        error = self._below_minimum_error()
         if self.strict:
             raise error
-        self._warn(f"{error.what}: {error.why} [{error.key}]")
+        self._warn_once(f"{error.what}: {error.why} [{error.key}]")
 
-    def _too_small(self) -> HostBelowMinimumError:
-        keys = ", ".join(missing.key for missing in self._missing)
+    def _below_minimum_error(self) -> HostBelowMinimumError:
+        keys = ", ".join(missing.key for missing in self._shortfalls)
         return HostBelowMinimumError(
             "this host is below the minimum resource requirements",
-            why=", ".join(missing.text for missing in self._missing),
+            why=", ".join(missing.text for missing in self._shortfalls),
             remedy=f"use a larger host, lower {keys}, or set resources.enforce to warn",
             key=keys,
         )
 
-    def _warn(self, message: str) -> None:
+    def _warn_once(self, message: str) -> None:
         # Do not repeat a warning after a component restart.
         if message not in self._view.warnings():
             self._view.warn(message)
@@ -262,12 +265,12 @@ class Resources(ObservableComponent):
         return fastest_bps(fact["value"])
 
 
-def survey(machine: Machine, space: storage.Space) -> Survey:
+def survey_host(host: HostFiles, space: storage.Space) -> Survey:
     """Measure the host resources that this process may use, after affinity and cgroup limits."""
     reasons: dict[str, str] = {}
     limit: cgroup.Limits | None = None
     try:
-        limit = cgroup.limits(machine)
+        limit = cgroup.read_limits(host)
     except (OSError, ValueError) as exc:
         # Without the limits any figure might be too high, so report none.
         reasons["cpus"] = reasons["memory_bytes"] = f"cannot read the cgroup limits ({exc})"
@@ -281,7 +284,7 @@ def survey(machine: Machine, space: storage.Space) -> Survey:
             cpus = limit.cpus
             reasons["cpus"] = "limited by the cgroup's CPU quota"
         try:
-            total = hardware.memory(machine)["total_bytes"]
+            total = hardware.probe_memory(host)["total_bytes"]
         except (OSError, NovaCronError) as exc:
             reasons["memory_bytes"] = str(exc)
         if total is not None and limit.memory_bytes is not None and limit.memory_bytes < total:

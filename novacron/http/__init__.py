@@ -5,10 +5,10 @@ Importing this costs nothing third-party; serving imports h11.
 
 from __future__ import annotations
 
-from novacron.http.server import HttpServer, Limits, prefetch
+from novacron.http.server import HttpServer, Limits, preload_imports
 
 __all__ = [
     "HttpServer",
     "Limits",
-    "prefetch",
+    "preload_imports",
 ]

@@ -57,7 +57,7 @@ def is_proxied(scope: Scope) -> bool:
     return "proxy_scheme" in scope["state"] or any(name in marks for name, _ in scope["headers"])
 
 
-def foreign_site(scope: Scope, login_origin: str = "", *, is_download: bool = False) -> str:
+def cross_site_origin(scope: Scope, login_origin: str = "", *, is_download: bool = False) -> str:
     """Return the origin of a cross-site request; empty if same-site or not from a browser.
 
     *login_origin* is the origin that opened the session. It decides if ``Host`` has the same name

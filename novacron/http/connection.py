@@ -28,9 +28,9 @@ if TYPE_CHECKING:
     from novacron.http.http2 import Http2Connection
     from novacron.http.server import HttpServer
 
-READ = 64 * 1024
-CLOSING = 1.0
-KEEPALIVE = 20
+READ_BYTES = 64 * 1024
+CLOSE_TIMEOUT_SECONDS = 1.0
+KEEPALIVE_SECONDS = 20
 """TCP keepalive for HTTP/2 clients, whose streams may last for days."""
 
 
@@ -64,8 +64,8 @@ class Connection:
         """The cancel scope of the wait for a request's head."""
         self._head = b""
         """A response head that is buffered to be written with the first part of the body."""
-        self._asked_for_head = False
-        self._gone = False
+        self._is_head_request = False
+        self._disconnected = False
         self._handed_over = False
         self._http2: Http2Connection | None = None
         self._fault: h11.RemoteProtocolError | None = None
@@ -80,7 +80,7 @@ class Connection:
         try:
             raw = self._socket.socket
             ends = {"client": raw.getpeername()[:2], "server": raw.getsockname()[:2]}
-            if self._tls and not await self._shake_hands(state):
+            if self._tls and not await self._handshake(state):
                 return
             while request := await self._next_request():
                 if (
@@ -88,9 +88,9 @@ class Connection:
                     and request.http_version == b"2.0"
                     and self._server.limits.max_streams
                 ):
-                    await self._speak_http2({**ends, "state": state})
+                    await self._serve_http2({**ends, "state": state})
                     return
-                if not await self._answer(request, {**ends, "state": dict(state)}):
+                if not await self._handle_request(request, {**ends, "state": dict(state)}):
                     return
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
             # The peer disconnected, or the server is stopping.
@@ -109,7 +109,7 @@ class Connection:
 
     def abort(self) -> None:
         """Close the socket immediately; tasks that wait on it get an error."""
-        self._gone = True
+        self._disconnected = True
         self._socket.socket.close()
 
     def hand_over(self) -> tuple[bytes, trio.abc.Stream, trio.socket.SocketType]:
@@ -121,7 +121,7 @@ class Connection:
         read, _ = self._http.trailing_data
         return read, self._stream, self._socket.socket
 
-    async def _speak_http2(self, scope: dict[str, Any]) -> None:
+    async def _serve_http2(self, scope: dict[str, Any]) -> None:
         """Switch to HTTP/2, after h11 has read the first half of the preface as a request."""
         await trio.to_thread.run_sync(import_module, "novacron.http.http2")
         from novacron.http.http2 import PREFACE, Http2Connection
@@ -130,7 +130,7 @@ class Connection:
             return
         self._socket.setsockopt(SOL_SOCKET, SO_KEEPALIVE, 1)
         for option in (TCP_KEEPIDLE, TCP_KEEPINTVL):
-            self._socket.setsockopt(IPPROTO_TCP, option, KEEPALIVE)
+            self._socket.setsockopt(IPPROTO_TCP, option, KEEPALIVE_SECONDS)
         scope["scheme"] = "https" if self._tls else "http"
         self._http2 = Http2Connection(self._app, self._server, self._stream, scope)
         await self._http2.run(PREFACE.partition(b"SM")[0] + self._http.trailing_data[0])
@@ -150,14 +150,14 @@ class Connection:
                 self._fault = exc
         self._idle = None
         if self._fault is not None:
-            await self._refuse(self._fault.error_status_hint)
+            await self._send_error(self._fault.error_status_hint)
         elif isinstance(event, h11.Request):
             return event
         return None
 
-    async def _answer(self, request: h11.Request, scope: dict[str, Any]) -> bool:
+    async def _handle_request(self, request: h11.Request, scope: dict[str, Any]) -> bool:
         """Run the application on *request*; return whether the connection can be reused."""
-        self._asked_for_head = request.method == b"HEAD"
+        self._is_head_request = request.method == b"HEAD"
         path, _, query = request.target.partition(b"?")
         scope |= {
             "type": "http",
@@ -181,11 +181,11 @@ class Connection:
         if self._handed_over:
             return False
         if self._http.our_state is h11.SEND_RESPONSE and not self._head:
-            await self._refuse(status)
+            await self._send_error(status)
             return False
-        return self._goes_on()
+        return self._start_next_cycle()
 
-    def _goes_on(self) -> bool:
+    def _start_next_cycle(self) -> bool:
         """Prepare for the next request; return False after a partial response or an unread body."""
         http = self._http
         try:
@@ -213,16 +213,16 @@ class Connection:
                 if event is not h11.NEED_DATA:
                     break
                 self._http.receive_data(await self._read())
-            await self._leaving()
+            await self._wait_for_disconnect()
         except h11.RemoteProtocolError as exc:
             self._fault = exc
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
-            self._gone = True
+            self._disconnected = True
         return {"type": "http.disconnect"}
 
-    async def _leaving(self) -> None:
+    async def _wait_for_disconnect(self) -> None:
         """Wait for the client to close the connection after a complete request."""
-        while len(self._http.trailing_data[0]) < READ:
+        while len(self._http.trailing_data[0]) < READ_BYTES:
             data = await self._read()
             if not data:
                 return
@@ -231,7 +231,7 @@ class Connection:
         await trio.sleep_forever()
 
     async def _read(self) -> bytes:
-        return bytes(await self._stream.receive_some(READ))
+        return bytes(await self._stream.receive_some(READ_BYTES))
 
     # --- Responses -----------------------------------------------------------------------------
 
@@ -239,7 +239,7 @@ class Connection:
         if message["type"] == "http.response.start":
             if message["status"] == HTTPStatus.SWITCHING_PROTOCOLS:
                 return  # The application writes this response itself.
-            headers = [*message["headers"], (b"date", _date())]
+            headers = [*message["headers"], (b"date", _date_header())]
             if self._server.stopping.begun:
                 headers.append((b"connection", b"close"))
             response = h11.Response(status_code=message["status"], headers=headers)
@@ -247,13 +247,13 @@ class Connection:
             return
         data, self._head = self._head, b""
         # h11 rejects a body in response to HEAD.
-        if message.get("body") and not self._asked_for_head:
+        if message.get("body") and not self._is_head_request:
             data += self._http.send(h11.Data(data=message["body"])) or b""
         if not message.get("more_body"):
             data += self._http.send(h11.EndOfMessage()) or b""
         await self._write(data)
 
-    async def _refuse(self, status: int) -> None:
+    async def _send_error(self, status: int) -> None:
         """Send an error response with ``Connection: close``, unless a response has begun."""
         if self._http.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
             return
@@ -267,31 +267,31 @@ class Connection:
             (b"content-type", b"application/problem+json"),
             (b"content-length", b"%d" % len(body)),
             (b"connection", b"close"),
-            (b"date", _date()),
+            (b"date", _date_header()),
         ]
         parts = (
             h11.Response(status_code=status, headers=headers),
-            *(() if self._asked_for_head else (h11.Data(data=body),)),
+            *(() if self._is_head_request else (h11.Data(data=body),)),
             h11.EndOfMessage(),
         )
         await self._write(b"".join(self._http.send(part) or b"" for part in parts))
 
     async def _write(self, data: bytes | None) -> None:
         """Write to the client under the write timeout, shielded so that a response is not torn."""
-        if self._gone or not data:
+        if self._disconnected or not data:
             return
         limit = trio.current_time() + self._server.limits.write_timeout
         with trio.CancelScope(deadline=limit, shield=True) as scope:
             try:
                 await self._stream.send_all(data)
             except (trio.BrokenResourceError, trio.ClosedResourceError):
-                self._gone = True
+                self._disconnected = True
         if scope.cancelled_caught:
             self.abort()
 
     # --- Beginning and end ----------------------------------------------------------------------
 
-    async def _shake_hands(self, state: dict[str, Any]) -> bool:
+    async def _handshake(self, state: dict[str, Any]) -> bool:
         assert isinstance(self._stream, trio.SSLStream)
         try:
             with trio.fail_after(self._server.limits.handshake_timeout):
@@ -303,18 +303,18 @@ class Connection:
         return True
 
     async def _close(self) -> None:
-        if self._tls and not self._gone:
-            with trio.move_on_after(CLOSING, shield=True):
+        if self._tls and not self._disconnected:
+            with trio.move_on_after(CLOSE_TIMEOUT_SECONDS, shield=True):
                 await self._stream.aclose()
         self.abort()
 
 
-def _date() -> bytes:
-    return _date_of(int(time.time()))
+def _date_header() -> bytes:
+    return _format_date(int(time.time()))
 
 
 @lru_cache(maxsize=1)
-def _date_of(second: int) -> bytes:
+def _format_date(second: int) -> bytes:
     # asctime is in English whatever the locale, and email.utils is slow to import.
     weekday, month, day, clock, year = time.asctime(time.gmtime(second)).split()
     return f"{weekday}, {day:0>2} {month} {year} {clock} GMT".encode()

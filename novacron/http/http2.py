@@ -28,18 +28,18 @@ if TYPE_CHECKING:
     from novacron.http.server import HttpServer
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-FRAME = 16 * 1024
+MAX_FRAME_BYTES = 16 * 1024
 """Also the size of one read, so that the event loop runs between frames."""
-STREAM_WINDOW = 512 * 1024
-WINDOW = 4 * STREAM_WINDOW
+STREAM_WINDOW_BYTES = 512 * 1024
+WINDOW_BYTES = 4 * STREAM_WINDOW_BYTES
 """Request data that a connection buffers for the application."""
-UNSENT = 256 * 1024
+MAX_UNSENT_BYTES = 256 * 1024
 """Beyond this, reading pauses, so that unread PING and SETTINGS replies cannot pile up."""
-RESETS_A_SECOND, RESETS_AT_ONCE = 50, 1000
+RESETS_PER_SECOND, RESET_BURST = 50, 1000
 """A connection that exceeds this rate of reset or refused streams is closed."""
-IDLE = 300.0
+IDLE_TIMEOUT_SECONDS = 300.0
 """Applies after a connection's first request."""
-PARTING = 1.0
+LINGER_SECONDS = 1.0
 """How long a client has to read the last frames and close."""
 # The application's headers are trusted and lower case; checking them would slow each response.
 _CONFIGURATION = H2Configuration(
@@ -50,40 +50,44 @@ _CONFIGURATION = H2Configuration(
 class _Stream:
     """One HTTP/2 request and its response. Output is dropped once the client has disconnected."""
 
-    def __init__(self, connection: Http2Connection, number: int) -> None:
+    def __init__(self, connection: Http2Connection, stream_id: int) -> None:
         self._connection = connection
         self._h2 = connection.h2
-        self.number = number
+        self.stream_id = stream_id
         self.body = bytearray()
-        self.whole = False
-        self.answered = False
-        self.gone = False
-        self.asked_for_head = False
-        self.wanted = trio.CancelScope()
+        self.request_complete = False
+        self.response_complete = False
+        self.disconnected = False
+        self.is_head_request = False
+        self.client_scope = trio.CancelScope()
         """Cancelled when the client disconnects; the application wraps abortable work in it."""
         self.arrived = trio.lowlevel.ParkingLot()
         self._read = False
         self._has_trailers = False
 
     def abandon(self) -> None:
-        self.gone = True
-        self.wanted.cancel()
+        self.disconnected = True
+        self.client_scope.cancel()
         self.arrived.unpark_all()
-        self._connection.room.unpark_all()
+        self._connection.writable.unpark_all()
 
-    def take(self) -> bytes:
+    def take_body(self) -> bytes:
         """Return the request body received so far, and reopen the flow-control window."""
         body = bytes(self.body)
         if body:
             self.body.clear()
-            self._connection.acknowledge(len(body), self.number)
+            self._connection.acknowledge(len(body), self.stream_id)
         return body
 
     async def receive(self) -> Message:
-        while not self.gone:
-            if self.body or (self.whole and not self._read):
-                self._read = self.whole
-                return {"type": "http.request", "body": self.take(), "more_body": not self.whole}
+        while not self.disconnected:
+            if self.body or (self.request_complete and not self._read):
+                self._read = self.request_complete
+                return {
+                    "type": "http.request",
+                    "body": self.take_body(),
+                    "more_body": not self.request_complete,
+                }
             await self.arrived.park()
         return {"type": "http.disconnect"}
 
@@ -96,42 +100,42 @@ class _Stream:
         elif message["type"] == "http.response.trailers":
             self.send_headers(message["headers"], True)
         else:
-            if not self.asked_for_head:
+            if not self.is_head_request:
                 await self._send_data(message.get("body", b""))
-            if not (message.get("more_body") or self._has_trailers or self.gone):
-                self._h2.end_stream(self.number)
-                self.answered = True
+            if not (message.get("more_body") or self._has_trailers or self.disconnected):
+                self._h2.end_stream(self.stream_id)
+                self.response_complete = True
                 self._connection.flush()
 
     def send_headers(self, headers: Headers, last: bool) -> None:
-        if not self.gone:
-            self._h2.send_headers(self.number, headers, end_stream=last)
-            self.answered = last
+        if not self.disconnected:
+            self._h2.send_headers(self.stream_id, headers, end_stream=last)
+            self.response_complete = last
             self._connection.flush()
 
     async def _send_data(self, data: bytes) -> None:
         sent = 0
         while sent < len(data):
-            room = self._room() or await self._wait_for_room()
+            room = self._send_window() or await self._wait_for_window()
             if not room:
                 return
-            self._h2.send_data(self.number, data[sent : sent + room])
+            self._h2.send_data(self.stream_id, data[sent : sent + room])
             self._connection.flush()
             sent += room
 
-    def _room(self) -> int:
-        if self.gone or self._connection.full:
+    def _send_window(self) -> int:
+        if self.disconnected or self._connection.full:
             return 0
-        return max(0, min(self._h2.local_flow_control_window(self.number), FRAME))
+        return max(0, min(self._h2.local_flow_control_window(self.stream_id), MAX_FRAME_BYTES))
 
-    async def _wait_for_room(self) -> int:
+    async def _wait_for_window(self) -> int:
         """Wait for the send window to open and return its size; 0 if the client disconnected."""
         seconds = self._connection.limits.write_timeout
         with trio.move_on_after(seconds):
             await trio.lowlevel.checkpoint()
-            while not self.gone and not self._room():
-                await self._connection.room.park()
-            return self._room()
+            while not self.disconnected and not self._send_window():
+                await self._connection.writable.park()
+            return self._send_window()
         raise SlowReaderError(
             "the client reads too slowly",
             why=f"no data was read for {seconds:g} s",
@@ -151,37 +155,37 @@ class Http2Connection:
         self._scope = scope
         self.limits = server.limits
         self.h2 = H2Connection(_CONFIGURATION)
-        self.room = trio.lowlevel.ParkingLot()
+        self.writable = trio.lowlevel.ParkingLot()
         """Tasks that wait for a window, or for the socket."""
         self._streams: dict[int, _Stream] = {}
         self._unsent = bytearray()
         self._writer = trio.lowlevel.ParkingLot()
         self._reading = trio.CancelScope(deadline=trio.current_time() + self.limits.head_timeout)
-        self._resets = Buckets(RESETS_A_SECOND, RESETS_AT_ONCE)
-        self._last_taken = 0
-        self._leaving = False
+        self._resets = Buckets(RESETS_PER_SECOND, RESET_BURST)
+        self._last_stream_id = 0
+        self._closing = False
         self._ended = False
         self._skip, self._partial = len(PREFACE), b""
         """Bytes until the next frame begins, and the received part of its length field."""
 
     async def run(self, read: bytes) -> None:
         """Serve requests until the connection closes; *read* is the data received so far."""
-        self._greet()
+        self._send_settings()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._write)
+            nursery.start_soon(self._write_loop)
             with self._reading, suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-                while read and self._take(read, nursery):
+                while read and self._process_data(read, nursery):
                     while self.full:
-                        await self.room.park()
-                    read = bytes(await self._stream.receive_some(FRAME))
-            if not self._leaving:
+                        await self.writable.park()
+                    read = bytes(await self._stream.receive_some(MAX_FRAME_BYTES))
+            if not self._closing:
                 self._go_away(ErrorCodes.NO_ERROR)
             self._ended = True
             self._writer.unpark_all()
             for stream in self._streams.values():
                 stream.abandon()
         # Closing with unread data resets the connection, which can overtake the last responses.
-        with trio.move_on_after(PARTING):
+        with trio.move_on_after(LINGER_SECONDS):
             if isinstance(self._stream, trio.abc.HalfCloseableStream):
                 await self._stream.send_eof()
             while await self._stream.receive_some():
@@ -189,13 +193,13 @@ class Http2Connection:
 
     def stop(self) -> None:
         """Refuse new requests, and close once those in flight are complete."""
-        if not self._leaving:
+        if not self._closing:
             self._go_away(ErrorCodes.NO_ERROR)
         if not self._streams:
             self._reading.cancel()
 
-    def _greet(self) -> None:
-        held = {SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW}
+    def _send_settings(self) -> None:
+        held = {SettingCodes.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES}
         announced = held | {
             SettingCodes.MAX_CONCURRENT_STREAMS: self.limits.max_streams,
             SettingCodes.MAX_HEADER_LIST_SIZE: self.limits.max_head_bytes,
@@ -204,19 +208,19 @@ class Http2Connection:
         self.h2.initiate_connection()
         # h2 would end all streams for one too many; _open_stream refuses only that one.
         self.h2.local_settings = Settings(client=False, initial_values=held)
-        self.h2.increment_flow_control_window(WINDOW - self.h2.inbound_flow_control_window)
+        self.h2.increment_flow_control_window(WINDOW_BYTES - self.h2.inbound_flow_control_window)
         self.flush()
 
     def _go_away(self, code: ErrorCodes, why: bytes = b"") -> None:
         # Not by h2, which sends nothing after its GOAWAY.
         self.flush()
-        self._unsent += GoAwayFrame(0, self._last_taken, code, why).serialize()
-        self._leaving = True
+        self._unsent += GoAwayFrame(0, self._last_stream_id, code, why).serialize()
+        self._closing = True
         self._writer.unpark_all()
 
     # --- Receiving ------------------------------------------------------------------------------
 
-    def _take(self, data: bytes, nursery: trio.Nursery) -> bool:
+    def _process_data(self, data: bytes, nursery: trio.Nursery) -> bool:
         """Process received HTTP/2 data; return whether the connection stays open."""
         if not self._frames_fit(data):
             self._go_away(ErrorCodes.FRAME_SIZE_ERROR, b"a frame is too large")
@@ -224,13 +228,15 @@ class Http2Connection:
         try:
             happened = self.h2.receive_data(data)
         except ProtocolError:
-            self._leaving = True  # h2 has queued a GOAWAY.
+            self._closing = True  # h2 has queued a GOAWAY.
             self.flush()
             return False
         for event in happened:
             if isinstance(event, events.ConnectionTerminated):
                 return False
-            if not self._on(event, nursery) and self._resets.take("", trio.current_time()):
+            if not self._handle_event(event, nursery) and self._resets.take(
+                "", trio.current_time()
+            ):
                 self._go_away(ErrorCodes.ENHANCE_YOUR_CALM, b"too many streams reset or refused")
                 return False
         self.flush()
@@ -241,17 +247,17 @@ class Http2Connection:
         data, at = self._partial + data, self._skip
         while at + 3 <= len(data):
             length = int.from_bytes(data[at : at + 3])
-            if length > FRAME:
+            if length > MAX_FRAME_BYTES:
                 return False
             at += 9 + length
         self._skip, self._partial = max(0, at - len(data)), data[at:]
         return True
 
-    def _on(self, event: events.Event, nursery: trio.Nursery) -> bool:
+    def _handle_event(self, event: events.Event, nursery: trio.Nursery) -> bool:
         """Handle an h2 event; return False if a stream was reset or refused."""
         stream = self._streams.get(getattr(event, "stream_id", 0))
         if isinstance(event, events.RequestReceived):
-            return self._begin(event.stream_id, list(event.headers), nursery)
+            return self._open_stream(event.stream_id, list(event.headers), nursery)
         if isinstance(event, events.DataReceived):
             dropped = event.flow_controlled_length
             if stream:
@@ -261,50 +267,52 @@ class Http2Connection:
             if dropped:
                 self.acknowledge(dropped, event.stream_id)
         elif isinstance(event, events.StreamEnded) and stream:
-            stream.whole = True
+            stream.request_complete = True
             stream.arrived.unpark_all()
         elif isinstance(event, events.StreamReset) and stream:
             stream.abandon()
             return False
         elif isinstance(event, events.WindowUpdated | events.RemoteSettingsChanged):
-            self.room.unpark_all()
+            self.writable.unpark_all()
         return True
 
-    def _begin(self, number: int, headers: list[Any], nursery: trio.Nursery) -> bool:
-        if self._leaving or len(self._streams) >= self.limits.max_streams:
+    def _open_stream(self, number: int, headers: list[Any], nursery: trio.Nursery) -> bool:
+        if self._closing or len(self._streams) >= self.limits.max_streams:
             self._reset(number, ErrorCodes.REFUSED_STREAM)
             return False
-        self._last_taken = number
+        self._last_stream_id = number
         if not self._streams:
             self._reading.deadline = math.inf
         stream = self._streams[number] = _Stream(self, number)
-        nursery.start_soon(self._answer, stream, headers)
+        nursery.start_soon(self._handle_request, stream, headers)
         return True
 
-    async def _answer(self, stream: _Stream, headers: list[tuple[bytes, bytes]]) -> None:
+    async def _handle_request(self, stream: _Stream, headers: list[tuple[bytes, bytes]]) -> None:
         try:
             # 32 for each: RFC 9113 6.5.2.
             size = sum(len(name) + len(value) + 32 for name, value in headers)
             if size > self.limits.max_head_bytes:
                 stream.send_headers([(b":status", b"431")], True)
-            elif not stream.gone:
-                await self._app(self._scope_of(stream, headers), stream.receive, stream.send)
+            elif not stream.disconnected:
+                await self._app(self._build_scope(stream, headers), stream.receive, stream.send)
         except SlowReaderError:
-            self._reset(stream.number, ErrorCodes.ENHANCE_YOUR_CALM)
+            self._reset(stream.stream_id, ErrorCodes.ENHANCE_YOUR_CALM)
         except Exception:
             self._server.log.exception("unhandled error in an HTTP request")
-        del self._streams[stream.number]
-        if not stream.answered:
-            self._reset(stream.number, ErrorCodes.INTERNAL_ERROR)
-        elif not stream.whole:
-            self._reset(stream.number, ErrorCodes.NO_ERROR)
-        stream.take()
+        del self._streams[stream.stream_id]
+        if not stream.response_complete:
+            self._reset(stream.stream_id, ErrorCodes.INTERNAL_ERROR)
+        elif not stream.request_complete:
+            self._reset(stream.stream_id, ErrorCodes.NO_ERROR)
+        stream.take_body()
         if not self._streams:
-            self._reading.deadline = trio.current_time() + (0 if self._leaving else IDLE)
+            self._reading.deadline = trio.current_time() + (
+                0 if self._closing else IDLE_TIMEOUT_SECONDS
+            )
 
-    def _scope_of(self, stream: _Stream, headers: list[tuple[bytes, bytes]]) -> Scope:
+    def _build_scope(self, stream: _Stream, headers: list[tuple[bytes, bytes]]) -> Scope:
         named = dict(headers)
-        stream.asked_for_head = named[b":method"] == b"HEAD"
+        stream.is_head_request = named[b":method"] == b"HEAD"
         path, _, query = named.get(b":path", b"").partition(b"?")
         given = [pair for pair in headers if not pair[0].startswith(b":")]
         return {
@@ -316,14 +324,14 @@ class Http2Connection:
             "raw_path": path,
             "query_string": query,
             "headers": [*given, (b"host", named.get(b":authority", b""))],
-            "state": {**self._scope["state"], "wanted": stream.wanted},
+            "state": {**self._scope["state"], "wanted": stream.client_scope},
         }
 
     # --- Sending --------------------------------------------------------------------------------
 
     @property
     def full(self) -> bool:
-        return len(self._unsent) > UNSENT
+        return len(self._unsent) > MAX_UNSENT_BYTES
 
     def flush(self) -> None:
         if data := self.h2.data_to_send():
@@ -340,14 +348,14 @@ class Http2Connection:
             self.h2.reset_stream(number, code)
         self.flush()
 
-    async def _write(self) -> None:
+    async def _write_loop(self) -> None:
         with suppress(trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
             while self._unsent or not self._ended:
                 if not self._unsent:
                     await self._writer.park()
                     continue
                 if self.full:
-                    self.room.unpark_all()
+                    self.writable.unpark_all()
                 data, self._unsent = self._unsent, bytearray()
                 with trio.fail_after(self.limits.write_timeout):
                     await self._stream.send_all(data)

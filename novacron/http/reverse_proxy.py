@@ -31,7 +31,7 @@ class ReverseProxy:
         self._trusted = [ip_network(entry) for entry in trusted]
         self._prefix = path_prefix.rstrip("/")
 
-    async def redirected(self, scope: Scope, send: Send) -> bool:
+    async def redirect_bare_prefix(self, scope: Scope, send: Send) -> bool:
         """Redirect the bare path prefix to one with a trailing slash; return whether it did."""
         if not self._prefix or scope["path"] != self._prefix:
             return False
@@ -43,23 +43,25 @@ class ReverseProxy:
         """Apply the path prefix and trusted forwarded headers to *scope*, in place."""
         if self._prefix and scope["path"].startswith(self._prefix + "/"):
             scope["path"] = scope["path"].removeprefix(self._prefix)
-        client = _address(scope["client"][0]) if self._trusted and scope.get("client") else None
+        client = (
+            _parse_address(scope["client"][0]) if self._trusted and scope.get("client") else None
+        )
         if client is None or not self._trusts(client):
             return
         state = scope["state"]
         state["proxy_scheme"] = scope["scheme"]
         # Each proxy appends its peer. Entries before the first untrusted one may be forged.
-        for entry in reversed(_entries(scope, b"x-forwarded-for")[-MAX_HOPS:]):
-            if (earlier := _address(host_of(entry))) is None:
+        for entry in reversed(_header_values(scope, b"x-forwarded-for")[-MAX_HOPS:]):
+            if (earlier := _parse_address(host_of(entry))) is None:
                 break
             client = earlier
             if not self._trusts(client):
                 break
         scope["client"] = (str(client), 0)
-        if schemes := _entries(scope, b"x-forwarded-proto"):
+        if schemes := _header_values(scope, b"x-forwarded-proto"):
             encrypted = schemes[0].lower() in ("https", "wss")
             scope["scheme"] = "https" if encrypted else "http"
-        if hosts := _entries(scope, b"x-forwarded-host"):
+        if hosts := _header_values(scope, b"x-forwarded-host"):
             others = [pair for pair in scope["headers"] if pair[0] != b"host"]
             scope["headers"] = [*others, (b"host", hosts[0].encode("latin-1"))]
 
@@ -67,13 +69,13 @@ class ReverseProxy:
         return any(address in network for network in self._trusted)
 
 
-def _entries(scope: Scope, name: bytes) -> list[str]:
+def _header_values(scope: Scope, name: bytes) -> list[str]:
     """Return the members of a list header, which may span several lines."""
     text = b",".join(value for key, value in scope["headers"] if key == name).decode("latin-1")
     return [entry for part in text.split(",") if (entry := part.strip())]
 
 
-def _address(text: str) -> IPv4Address | IPv6Address | None:
+def _parse_address(text: str) -> IPv4Address | IPv6Address | None:
     try:
         # Without the zone, which may be any text.
         address = ip_address(text.partition("%")[0])

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from novacron import observe
-from novacron.environment.ports import Listening
+from novacron.environment.ports import ListeningSockets
 from novacron.record import Record
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ _seconds = observe.Histogram(
     ("listener",),
 )
 
-SWITCHED = 101
+SWITCHING_PROTOCOLS = 101
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 _METHODS = _SAFE_METHODS | {"POST", "PUT", "PATCH", "DELETE"}
 """Others are labelled ``other``: clients choose the method, and labels must be bounded."""
@@ -69,7 +69,7 @@ class Limits(Record):
     """Concurrent requests per HTTP/2 connection; 0 disables HTTP/2."""
 
 
-class Stopping:
+class StopSignal:
     """Ends long requests when the server stops. Each request finds it as ``scope["state"]["stopping"]``."""
 
     def __init__(self) -> None:
@@ -81,7 +81,7 @@ class Stopping:
         for scope in self._scopes:
             scope.cancel()
 
-    def interrupts(self) -> trio.CancelScope:
+    def cancel_scope(self) -> trio.CancelScope:
         """Return a cancel scope that is cancelled when, or if already, the server is stopping."""
         scope = trio.CancelScope()
         self._scopes.add(scope)
@@ -105,8 +105,8 @@ class HttpServer:
         self.limits = limits
         self._tls = tls
         self.log = log.getChild(name)
-        self.stopping = Stopping()
-        self._listener: Listening | None = None
+        self.stopping = StopSignal()
+        self._listener: ListeningSockets | None = None
         self._accepting: trio.CancelScope | None = None
         self._live: set[Connection] = set()
         self._all_closed = trio.Event()
@@ -118,14 +118,14 @@ class HttpServer:
 
     async def serve(
         self,
-        listener: Listening,
+        listener: ListeningSockets,
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
         """Serve HTTP on *listener* until :meth:`drain` completes or cancellation, then close it."""
         self._listener = listener
         try:
-            prefetch()
+            preload_imports()
             async with trio.open_nursery() as nursery:
                 with trio.CancelScope() as self._accepting:
                     task_status.started()
@@ -133,7 +133,7 @@ class HttpServer:
         finally:
             listener.close()
 
-    async def _accept(self, listener: Listening, nursery: trio.Nursery) -> None:
+    async def _accept(self, listener: ListeningSockets, nursery: trio.Nursery) -> None:
         from novacron.http.connection import Connection
 
         slots = trio.Semaphore(self.limits.max_connections)
@@ -155,15 +155,17 @@ class HttpServer:
                 # Give open connections time to close and free descriptors.
                 await trio.sleep(0.1)
                 continue
-            connection = Connection(self._answer, self, trio.SocketStream(accepted), self._tls)
+            connection = Connection(
+                self._handle_request, self, trio.SocketStream(accepted), self._tls
+            )
             self._live.add(connection)
             if self._all_closed.is_set():
                 self._all_closed = trio.Event()
             _accepted.inc(self.name)
             _connections.set(len(self._live), self.name)
-            nursery.start_soon(self._converse, connection, slots)
+            nursery.start_soon(self._run_connection, connection, slots)
 
-    async def _converse(self, connection: Connection, slots: trio.Semaphore) -> None:
+    async def _run_connection(self, connection: Connection, slots: trio.Semaphore) -> None:
         try:
             await connection.run()
         except* Exception:
@@ -178,10 +180,10 @@ class HttpServer:
             if not self._live:
                 self._all_closed.set()
 
-    async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _handle_request(self, scope: Scope, receive: Receive, send: Send) -> None:
         status: int | None = None
 
-        async def noting(message: Message) -> None:
+        async def record_status(message: Message) -> None:
             nonlocal status
             if message["type"] == "http.response.start":
                 status = message["status"]
@@ -189,16 +191,16 @@ class HttpServer:
 
         started = trio.current_time()
         try:
-            await self.app(scope, receive, noting)
+            await self.app(scope, receive, record_status)
         finally:
-            self._note(scope, status, trio.current_time() - started)
+            self._record_request(scope, status, trio.current_time() - started)
 
-    def _note(self, scope: Scope, status: int | None, seconds: float) -> None:
+    def _record_request(self, scope: Scope, status: int | None, seconds: float) -> None:
         method = scope.get("method", "")
         _requests.inc(
             self.name, method if method in _METHODS else "other", str(status) if status else "none"
         )
-        if status != SWITCHED and not scope["state"].get("lasts"):
+        if status != SWITCHING_PROTOCOLS and not scope["state"].get("lasts"):
             # A stream's duration depends on its client, so it is excluded.
             _seconds.observe(seconds, self.name)
         # Probes and dashboards poll with reads, which at INFO would bury the changes.
@@ -247,6 +249,6 @@ class HttpServer:
             self._listener.close()
 
 
-def prefetch() -> None:
+def preload_imports() -> None:
     """Import the modules that serving HTTP needs. Idempotent."""
     import novacron.http.connection  # noqa: F401

@@ -26,20 +26,20 @@ if TYPE_CHECKING:
 
 _TCP_NOTSENT_LOWAT = 25
 """Linux's number for it; a Python built against old headers lacks the name."""
-MESSAGE = 1024 * 1024
-MOST = MESSAGE + 4096
+MAX_PAYLOAD_BYTES = 1024 * 1024
+MAX_MESSAGE_BYTES = MAX_PAYLOAD_BYTES + 4096
 """Allows for a client's own framing around the payload."""
-READ = 256 * 1024
-HEARTBEAT = 20.0
+READ_BYTES = 256 * 1024
+HEARTBEAT_SECONDS = 20.0
 """Shorter than the idle timeouts of routers on the path."""
-SILENCE = 150.0
+ACK_TIMEOUT_SECONDS = 150.0
 """A live client acknowledges at least every 120 s, even with a full receive window."""
-CLOSING = 1.0
-PATIENCE = 5.0
+CLOSE_TIMEOUT_SECONDS = 1.0
+SLOW_READER_SECONDS = 5.0
 """How long one message may wait for a client, if slow readers are disconnected."""
 
 NORMAL, GOING_AWAY, DENIED, FAILED, TRY_AGAIN = 1000, 1001, 1008, 1011, 1013
-LONGEST_REASON = 123
+MAX_REASON_BYTES = 123
 
 
 class StreamLostError(NetworkError, TransientError):
@@ -65,10 +65,10 @@ class WebSocket:
         self._send = send
         self._nursery = nursery
         self._connection: WebSocketConnection | None = None
-        self._torn = False
+        self._mid_message = False
         self._sent = 0
         self._too_slow = False
-        self.patient = True
+        self.wait_for_slow = True
         """Whether to wait for a slow reader instead of disconnecting. Set it before :meth:`accept`.
         """
 
@@ -78,21 +78,24 @@ class WebSocket:
 
     async def accept(self) -> None:
         """Upgrade the connection to WebSocket. It has no time limit from then on."""
-        wrap_server_stream = await trio.to_thread.run_sync(_library)
+        wrap_server_stream = await trio.to_thread.run_sync(_import_library)
         key = find_header(self._scope["headers"], b"sec-websocket-key") or b""
         # Only for the metrics and the access log; nothing is sent.
         await self._send({"type": "http.response.start", "status": 101, "headers": []})
-        stream = self._stream = _HandedOver(
+        stream = self._stream = _UpgradedStream(
             _HEAD % key.strip(), *self._scope["state"]["hand_over"]()
         )
         request = await wrap_server_stream(
-            self._nursery, stream, max_message_size=MOST, receive_buffer_size=READ
+            self._nursery,
+            stream,
+            max_message_size=MAX_MESSAGE_BYTES,
+            receive_buffer_size=READ_BYTES,
         )
         self._connection = await request.accept()
         self._nursery.start_soon(self._keep_alive)
-        self._nursery.start_soon(_watch, stream)
-        if not self.patient:
-            self._nursery.start_soon(self._cut_off_if_slow, stream)
+        self._nursery.start_soon(_abort_when_dead, stream)
+        if not self.wait_for_slow:
+            self._nursery.start_soon(self._detect_slow_reader, stream)
 
     async def receive(self) -> bytes | str | None:
         """Return the next message; None after a clean close, StreamLostError after any other."""
@@ -104,7 +107,7 @@ class WebSocket:
         except ConnectionClosed as exc:
             if exc.reason is not None and exc.reason.code in (NORMAL, GOING_AWAY, 1005):
                 return None
-            raise _lost(exc) from exc
+            raise _lost_error(exc) from exc
         return message
 
     async def send(self, message: bytes | str) -> None:
@@ -117,53 +120,53 @@ class WebSocket:
         from trio_websocket import ConnectionClosed
 
         assert self._connection is not None
-        torn, self._torn = self._torn, True
+        torn, self._mid_message = self._mid_message, True
         try:
             await self._connection.send_message(message)
         except ConnectionClosed as exc:
-            raise _lost(exc) from exc
+            raise _lost_error(exc) from exc
         # Not reached on cancellation: a partial message may be in flight, and nothing can follow.
-        self._torn = torn
+        self._mid_message = torn
         self._sent += 1
         if self._too_slow:
             self._too_slow = False
             raise SlowReaderError(
                 "the client reads too slowly",
-                why=f"no data was read for {PATIENCE:g} s",
+                why=f"no data was read for {SLOW_READER_SECONDS:g} s",
                 remedy="reopen the stream, resuming after the last message received",
             )
 
-    def offer(self, frames: bytes) -> bool:
+    def try_send(self, frames: bytes) -> bool:
         """Send :func:`text_frames` output without blocking; if False, use :meth:`send` instead."""
         assert self._connection is not None
-        if self._torn or self._connection.closed or not self._stream.idle():
+        if self._mid_message or self._connection.closed or not self._stream.is_idle():
             return False
         if frames and not self._stream.send_nowait(frames):
             self._nursery.start_soon(self._pong)  # The rest goes out before it.
         return True
 
-    async def tell(self, content: Mapping[str, Any]) -> None:
+    async def send_json(self, content: Mapping[str, Any]) -> None:
         """Send *content* as a JSON text message."""
         await self.send(json.dumps(content))
 
     async def close(self, code: int, reason: str) -> None:
-        if self._connection is not None and not self._torn:
-            shown = reason.encode()[:LONGEST_REASON].decode(errors="ignore")
-            with trio.move_on_after(CLOSING):
+        if self._connection is not None and not self._mid_message:
+            shown = reason.encode()[:MAX_REASON_BYTES].decode(errors="ignore")
+            with trio.move_on_after(CLOSE_TIMEOUT_SECONDS):
                 await self._connection.aclose(code, shown)
 
-    async def _cut_off_if_slow(self, stream: _HandedOver) -> None:
+    async def _detect_slow_reader(self, stream: _UpgradedStream) -> None:
         while True:
-            waiting = self._sent if self._torn else None
-            await trio.sleep(PATIENCE)
+            waiting = self._sent if self._mid_message else None
+            await trio.sleep(SLOW_READER_SECONDS)
             if waiting == self._sent:
                 self._too_slow = True
-                stream.make_room()
+                stream.grow_send_buffer()
                 return
 
     async def _keep_alive(self) -> None:
         while True:
-            await trio.sleep(HEARTBEAT)
+            await trio.sleep(HEARTBEAT_SECONDS)
             # Not a ping, whose reply would wait until a slow client has read the backlog. A TCP
             # acknowledgement is enough; see _abort_when_dead.
             await self._pong()
@@ -183,17 +186,17 @@ def text_frames(texts: Iterable[str]) -> bytes:
     return b"".join(map(FrameProtocol(client=False, extensions=[]).send_data, texts))
 
 
-async def _watch(stream: _HandedOver) -> None:
+async def _abort_when_dead(stream: _UpgradedStream) -> None:
     """Abort the connection once the client's host stops acknowledging."""
     while True:
-        await trio.sleep(HEARTBEAT)
-        if stream.unacknowledged() > SILENCE:
+        await trio.sleep(HEARTBEAT_SECONDS)
+        if stream.seconds_since_ack() > ACK_TIMEOUT_SECONDS:
             stream.abort()
             return
 
 
-async def converse(
-    scope: Scope, send: Send, talk: Callable[[WebSocket], Awaitable[None]], stopped: str
+async def serve_websocket(
+    scope: Scope, send: Send, handler: Callable[[WebSocket], Awaitable[None]], stop_reason: str
 ) -> None:
     """Run *handler* on the request's WebSocket, then close it with a matching code and reason.
 
@@ -203,17 +206,17 @@ async def converse(
     async with trio.open_nursery() as nursery:
         websocket = WebSocket(scope, send, nursery)
         code, reason = NORMAL, ""
-        with scope["state"]["stopping"].interrupts() as stop:
+        with scope["state"]["stopping"].cancel_scope() as stop:
             try:
-                await talk(websocket)
+                await handler(websocket)
             except Exception as exc:
-                failure = cause_of(exc)
-                code = _code(failure)
-                reason = _told(failure, scope["state"].get("request_id", ""))
+                failure = unwrap_group(exc)
+                code = _close_code(failure)
+                reason = _close_reason(failure, scope["state"].get("request_id", ""))
         if stop.cancelled_caught:
-            code, reason = GOING_AWAY, stopped
+            code, reason = GOING_AWAY, stop_reason
             if not websocket.accepted:
-                failure = StoppingError(stopped)
+                failure = StoppingError(stop_reason)
         await websocket.close(code, reason)
         nursery.cancel_scope.cancel()
     if failure is not None:
@@ -226,7 +229,7 @@ class StoppingError(NetworkError, TransientError):
     code = "http.stopping"
 
 
-def fault_of(scope: Scope) -> str | None:
+def handshake_problem(scope: Scope) -> str | None:
     """Return why the request is not a valid WebSocket handshake, or None."""
     headers = scope["headers"]
     if find_header(headers, b"sec-websocket-version") != b"13":
@@ -244,7 +247,7 @@ _HEAD = (
 )
 
 
-class _HandedOver(trio.abc.Stream):
+class _UpgradedStream(trio.abc.Stream):
     """An upgraded connection's stream, prefixed with a request head and already-read data."""
 
     def __init__(self, head: bytes, read: bytes, stream: trio.abc.Stream, raw: Any) -> None:
@@ -272,7 +275,7 @@ class _HandedOver(trio.abc.Stream):
         await self._stream.send_all(unsent + data if unsent else data)
         self._sending = False
 
-    def idle(self) -> bool:
+    def is_idle(self) -> bool:
         """Return whether no data is buffered, so that :meth:`send_nowait` may be used."""
         if self._sending or self._unsent or not self._direct:
             return False
@@ -302,7 +305,7 @@ class _HandedOver(trio.abc.Stream):
     async def aclose(self) -> None:
         await self._stream.aclose()
 
-    def unacknowledged(self) -> float:
+    def seconds_since_ack(self) -> float:
         """Return the seconds since the last TCP acknowledgement from the client."""
         try:
             found = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104)
@@ -312,33 +315,33 @@ class _HandedOver(trio.abc.Stream):
         milliseconds: int = struct.unpack_from("=I", found, 8 + 12 * 4)[0]
         return milliseconds / 1000
 
-    def make_room(self) -> None:
+    def grow_send_buffer(self) -> None:
         """Enlarge the socket's send buffer, so that a stalled client can get a final message."""
         with suppress(OSError):
             held = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
-            if held < READ:
-                self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, READ)
+            if held < READ_BYTES:
+                self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, READ_BYTES)
             # Trio limits unsent data to 16 KiB.
-            self._socket.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, MESSAGE)
+            self._socket.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, MAX_PAYLOAD_BYTES)
 
     def abort(self) -> None:
         self._socket.close()
 
 
-def _library() -> Any:
+def _import_library() -> Any:
     """Import trio-websocket. Takes 40 ms, so call it in a worker thread."""
     from trio_websocket import wrap_server_stream
 
     return wrap_server_stream
 
 
-def _lost(exc: Any) -> StreamLostError:
+def _lost_error(exc: Any) -> StreamLostError:
     reason = exc.reason
     said = reason.reason if reason is not None else None
     return StreamLostError("the client ended the stream", why=said or "no close frame was received")
 
 
-def cause_of(exc: Exception) -> Exception:
+def unwrap_group(exc: Exception) -> Exception:
     """Return the original exception from the groups that nurseries wrap it in."""
     while isinstance(exc, ExceptionGroup):
         known = exc.subgroup(NovaCronError)
@@ -346,13 +349,13 @@ def cause_of(exc: Exception) -> Exception:
     return exc
 
 
-def _code(failure: Exception) -> int:
+def _close_code(failure: Exception) -> int:
     if isinstance(failure, SlowReaderError):
         return TRY_AGAIN
     return DENIED if isinstance(failure, DeniedError) else FAILED
 
 
-def _told(failure: Exception, request_id: str) -> str:
+def _close_reason(failure: Exception, request_id: str) -> str:
     if isinstance(failure, NovaCronError):
         return f"{failure.what}: {failure.why}" if failure.why else failure.what
     return f"unexpected error; see incident {request_id} in the node's log"

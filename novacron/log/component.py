@@ -27,7 +27,7 @@ log = logging.getLogger("novacron.log")
 
 FILE_NAME = "novacron.log"
 
-OPEN_DEADLINE = 1.0
+OPEN_TIMEOUT_SECONDS = 1.0
 """After this the boot continues, and lines are queued until the file opens."""
 
 
@@ -67,7 +67,7 @@ class Logger(ReloadableComponent, ObservableComponent):
         early.set_level(self.settings.log_level)
         formatters.bind(boot_id=self.node.boot_id)
         if not self.settings.log_file:
-            early.hand_over(lambda record: None)
+            early.flush_buffer(lambda record: None)
             return
         token = trio.lowlevel.current_trio_token()
         opened = trio.Event()
@@ -88,14 +88,14 @@ class Logger(ReloadableComponent, ObservableComponent):
             notice=_loss_notice,
         )
         self._handler = _FileHandler(self._writer)
-        lost = early.hand_over(self._handler.emit)
+        lost = early.flush_buffer(self._handler.emit)
         logging.getLogger().addHandler(self._handler)
         self._writer.start()
         if lost:
             log.warning(
                 "early log records were dropped before the log file opened", extra={"lost": lost}
             )
-        with trio.move_on_after(OPEN_DEADLINE):
+        with trio.move_on_after(OPEN_TIMEOUT_SECONDS):
             await opened.wait()
 
     async def shutdown(self) -> None:

@@ -12,7 +12,7 @@ from typing import Any, TextIO
 
 from novacron.log.formatters import JsonFormatter, PlainFormatter, message_of
 
-MAX_EARLY = 1000
+MAX_EARLY_RECORDS = 1000
 """A boot logs dozens before its file opens, or hundreds at level debug."""
 
 log = logging.getLogger("novacron.log")
@@ -46,7 +46,7 @@ class EarlyBuffer(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         # Keep the first records; later ones are still on standard error.
-        if len(self.records) >= MAX_EARLY:
+        if len(self.records) >= MAX_EARLY_RECORDS:
             self.lost += 1
             return
         # Format now: the arguments may change before the file opens.
@@ -87,7 +87,7 @@ def configure(level: str, format: str) -> None:
     _state.format = resolve_format(format)
     _state.stderr.setFormatter(JsonFormatter() if _state.format == "json" else PlainFormatter())
     set_level(level)
-    _capture()
+    _install_exception_hooks()
 
 
 def set_level(level: str) -> None:
@@ -100,7 +100,7 @@ def set_level(level: str) -> None:
         _state.stderr.setLevel(max(number, logging.WARNING) if quiet else number)
 
 
-def hand_over(receive: Callable[[logging.LogRecord], None]) -> int:
+def flush_buffer(receive: Callable[[logging.LogRecord], None]) -> int:
     """Pass the buffered records to *receive* and stop buffering; return how many were lost."""
     buffer, _state.buffer = _state.buffer, None
     if buffer is None:
@@ -111,22 +111,24 @@ def hand_over(receive: Callable[[logging.LogRecord], None]) -> int:
     return buffer.lost
 
 
-def _capture() -> None:
+def _install_exception_hooks() -> None:
     """Send Python warnings and uncaught exceptions to the log."""
     logging.captureWarnings(True)
-    sys.excepthook = _uncaught
-    threading.excepthook = _uncaught_in_thread
-    sys.unraisablehook = _unraisable
+    sys.excepthook = _log_uncaught
+    threading.excepthook = _log_uncaught_in_thread
+    sys.unraisablehook = _log_unraisable
 
 
-def _uncaught(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
+def _log_uncaught(
+    kind: type[BaseException], error: BaseException, trace: TracebackType | None
+) -> None:
     if issubclass(kind, KeyboardInterrupt):
         sys.__excepthook__(kind, error, trace)
         return
     log.critical("uncaught exception", exc_info=(kind, error, trace))
 
 
-def _uncaught_in_thread(args: threading.ExceptHookArgs) -> None:
+def _log_uncaught_in_thread(args: threading.ExceptHookArgs) -> None:
     if args.exc_value is None or issubclass(args.exc_type, SystemExit):
         return
     name = args.thread.name if args.thread is not None else "unknown"
@@ -137,7 +139,7 @@ def _uncaught_in_thread(args: threading.ExceptHookArgs) -> None:
     )
 
 
-def _unraisable(unraisable: Any) -> None:
+def _log_unraisable(unraisable: Any) -> None:
     error = unraisable.exc_value
     if error is None:
         return

@@ -12,7 +12,7 @@ from novacron import spans
 from novacron.errors import NovaCronError
 from novacron.log.redaction import mask
 
-MAX_LINE = 65536
+MAX_LINE_CHARS = 65536
 """One record must not flood the queue or log consumers."""
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {
@@ -63,7 +63,7 @@ def exception_of(record: logging.LogRecord) -> dict[str, str] | None:
     kind = type(error)
     found = {
         "type": f"{kind.__module__}.{kind.__qualname__}",
-        "message": _text_of(error),
+        "message": _safe_str(error),
         "traceback": text.rstrip("\n"),
     }
     if isinstance(error, NovaCronError):
@@ -72,31 +72,31 @@ def exception_of(record: logging.LogRecord) -> dict[str, str] | None:
     return found
 
 
-def _text_of(value: object) -> str:
+def _safe_str(value: object) -> str:
     try:
         return str(value)
     except Exception:
         return f"<unprintable {type(value).__qualname__}>"
 
 
-def _finite(value: Any, depth: int = 0) -> Any:
+def _make_json_safe(value: Any, depth: int = 0) -> Any:
     """Convert the values that JSON cannot represent to text."""
     if depth > 8:
         return "…"
     if isinstance(value, dict):
-        return {_text_of(name): _finite(item, depth + 1) for name, item in value.items()}
+        return {_safe_str(name): _make_json_safe(item, depth + 1) for name, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_finite(item, depth + 1) for item in value]
+        return [_make_json_safe(item, depth + 1) for item in value]
     if value is None or isinstance(value, bool | int | str):
         return value
-    return _text_of(value)
+    return _safe_str(value)
 
 
-def _json(line: dict[str, Any]) -> str:
+def _dump_json(line: dict[str, Any]) -> str:
     try:
-        return json.dumps(line, default=_text_of, ensure_ascii=False, allow_nan=False)
+        return json.dumps(line, default=_safe_str, ensure_ascii=False, allow_nan=False)
     except (ValueError, TypeError, RecursionError):  # NaN, a cycle, a key that is no text.
-        return json.dumps(_finite(line), ensure_ascii=False)
+        return json.dumps(_make_json_safe(line), ensure_ascii=False)
 
 
 class JsonFormatter(logging.Formatter):
@@ -118,9 +118,9 @@ class JsonFormatter(logging.Formatter):
             line["exception"] = exception
         if record.stack_info:
             line["stack"] = record.stack_info
-        text = mask(_json(line))
-        if len(text) > MAX_LINE:
-            text = mask(_json(_shortened(line)))
+        text = mask(_dump_json(line))
+        if len(text) > MAX_LINE_CHARS:
+            text = mask(_dump_json(_truncate_fields(line)))
         # JSON leaves these three alone, but some readers take them for the end of a line; a lone
         # surrogate cannot be written as UTF-8.
         text = text.replace("\u2028", "\\u2028").replace("\u2029", "\\u2029")
@@ -128,12 +128,12 @@ class JsonFormatter(logging.Formatter):
         return text.encode("utf-8", "backslashreplace").decode("utf-8")
 
 
-def _shortened(line: dict[str, Any]) -> dict[str, Any]:
+def _truncate_fields(line: dict[str, Any]) -> dict[str, Any]:
     """Truncate the fields of a JSON log line to fit :data:`MAX_LINE_CHARS`."""
     short: dict[str, Any] = {}
     for name, value in line.items():
         # Masked before it is cut: half a secret is not recognised any more.
-        text = mask(value if isinstance(value, str) else _json({"": value}))
+        text = mask(value if isinstance(value, str) else _dump_json({"": value}))
         short[name] = value if len(text) <= 1024 else f"{text[:1024]}… ({len(text)} characters)"
         if len(short) >= 24:
             break
@@ -150,7 +150,7 @@ class PlainFormatter(logging.Formatter):
     """``TIME LEVEL logger: message key=value``, tracebacks indented below."""
 
     def format(self, record: logging.LogRecord) -> str:
-        fields = "".join(f" {name}={_text_of(value)}" for name, value in fields_of(record).items())
+        fields = "".join(f" {name}={_safe_str(value)}" for name, value in fields_of(record).items())
         text = (
             f"{timestamp(record.created)} {record.levelname:<8}{record.name}: "
             f"{message_of(record)}{fields}"
@@ -160,6 +160,6 @@ class PlainFormatter(logging.Formatter):
             for row in exception["traceback"].splitlines():
                 text += "\n    " + row.translate(_CONTROLS)
         text = mask(text)
-        if len(text) > MAX_LINE:
-            text = f"{text[:MAX_LINE]}… ({len(text)} characters)"
+        if len(text) > MAX_LINE_CHARS:
+            text = f"{text[:MAX_LINE_CHARS]}… ({len(text)} characters)"
         return text.encode("utf-8", "backslashreplace").decode("utf-8")

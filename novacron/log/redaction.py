@@ -11,7 +11,7 @@ import json
 
 MASK = "[redacted]"
 
-MIN_LENGTH = 6
+MIN_SECRET_CHARS = 6
 """Masking a shorter value would garble unrelated text and hide nothing."""
 
 TOKEN_PREFIXES = ("nct_", "ncc_", "ncs_", "ncj_")
@@ -25,28 +25,28 @@ _ordered: tuple[str, ...] = ()
 
 def register_secret(secret: str | bytes) -> None:
     """Mask *secret* in all further log records, unless it is too short. Safe to repeat."""
-    for form in _forms_of(secret):
+    for form in _encodings_of(secret):
         _forms[form] = _forms.get(form, 0) + 1
-    _order()
+    _sort_forms()
 
 
 def forget_secret(secret: str | bytes) -> None:
     """Undo one :func:`register_secret` call."""
-    for form in _forms_of(secret):
+    for form in _encodings_of(secret):
         left = _forms.get(form, 0) - 1
         if left > 0:
             _forms[form] = left
         else:
             _forms.pop(form, None)
-    _order()
+    _sort_forms()
 
 
-def _order() -> None:
+def _sort_forms() -> None:
     global _ordered
     _ordered = tuple(sorted(_forms, key=len, reverse=True))
 
 
-def _forms_of(secret: str | bytes) -> set[str]:
+def _encodings_of(secret: str | bytes) -> set[str]:
     raw = secret.encode("utf-8", "surrogateescape") if isinstance(secret, str) else bytes(secret)
     texts: set[str] = set()
     try:
@@ -71,7 +71,7 @@ def _forms_of(secret: str | bytes) -> set[str]:
             forms.add(encoded.decode("ascii").rstrip("="))
         forms.add(raw.hex())
         forms.add(raw.hex().upper())
-    return {form for form in forms if len(form) >= MIN_LENGTH}
+    return {form for form in forms if len(form) >= MIN_SECRET_CHARS}
 
 
 def mask(text: str) -> str:

@@ -13,10 +13,10 @@ from pathlib import Path
 from novacron import observe
 from novacron.durable import make_directory
 
-MAX_QUEUED = 4 * 1024 * 1024
+MAX_QUEUED_CHARS = 4 * 1024 * 1024
 """About 20,000 typical lines: half a minute of a busy node while the disk hangs."""
 
-RETRY_AFTER = 30.0
+RETRY_SECONDS = 30.0
 
 _dropped = observe.Counter(
     "novacron_log_dropped_total", "Log lines lost because the file could not keep up"
@@ -41,7 +41,7 @@ class LogWriter:
         on_open: Callable[[], None] = lambda: None,
         on_recovery: Callable[[], None] = lambda: None,
         notice: Callable[[int], str] = lambda lost: f"{lost} log lines were lost",
-        max_queued: int = MAX_QUEUED,
+        max_queued: int = MAX_QUEUED_CHARS,
     ) -> None:
         self.path = path
         self.max_bytes = max_bytes
@@ -126,7 +126,7 @@ class LogWriter:
                 self._drop(len(batch))
             return
         try:
-            self._follow()
+            self._reopen_if_moved()
             # As few writes as rotation allows.
             pending: list[bytes] = []
             size = self._size
@@ -174,7 +174,7 @@ class LogWriter:
             # The last process died within a line; ours must not continue it.
             self._append([b"\n"])
 
-    def _follow(self) -> None:
+    def _reopen_if_moved(self) -> None:
         """Reopen the log file if it was moved or removed, e.g. by logrotate."""
         try:
             there = os.stat(self.path, follow_symlinks=False)
@@ -191,12 +191,12 @@ class LogWriter:
 
     def _rotate(self) -> None:
         for number in range(self.count, 0, -1):
-            older = self.path if number == 1 else self._numbered(number - 1)
+            older = self.path if number == 1 else self._rotated_path(number - 1)
             with contextlib.suppress(FileNotFoundError):
-                os.replace(older, self._numbered(number))
+                os.replace(older, self._rotated_path(number))
         self._reopen()
 
-    def _numbered(self, number: int) -> Path:
+    def _rotated_path(self, number: int) -> Path:
         return self.path.with_name(f"{self.path.name}.{number}")
 
     def _fail(self, exc: OSError) -> None:
@@ -204,8 +204,8 @@ class LogWriter:
             with contextlib.suppress(OSError):
                 os.close(self._descriptor)
             self._descriptor = -1
-        self._retry_at = time.monotonic() + RETRY_AFTER
-        told = self.failure is not None
+        self._retry_at = time.monotonic() + RETRY_SECONDS
+        reported = self.failure is not None
         self.failure = exc.strerror or str(exc)
-        if not told:
+        if not reported:
             self._on_failure(self.failure)

@@ -48,12 +48,12 @@ class Ml(Announcer):
     async def engine(self) -> Engine:
         async with self._opening:
             if self._engine is None:
-                engine = await trio.to_thread.run_sync(self._assemble)
+                engine = await trio.to_thread.run_sync(self._create_engine)
                 await engine.open()
                 self._engine = engine
             return self._engine
 
-    def _assemble(self) -> Engine:
+    def _create_engine(self) -> Engine:
         from novacron.ml.engine import Engine
 
         return Engine(self._data.models, self._warn, self._dwcp)
@@ -68,7 +68,7 @@ class Ml(Announcer):
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Report model problems, but always as healthy: the node works without models."""
-        troubles = self._engine.troubles() if self._engine else ""
+        troubles = self._engine.describe_problems() if self._engine else ""
         # The corrupt model has been replaced.
         while self._engine and not troubles and self._warnings:
             self._node.withdraw_warning(self._warnings.pop())

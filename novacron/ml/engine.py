@@ -14,16 +14,16 @@ import trio
 from novacron.component import JsonObject
 from novacron.ml.errors import ModelRefusedError
 from novacron.ml.registry import Registry
-from novacron.ml.serving import Quality, Served
-from novacron.ml.training import FEWEST_LIVES, run_training
+from novacron.ml.serving import Quality, ServedModel
+from novacron.ml.training import MIN_LIFETIMES, run_training
 
 if TYPE_CHECKING:
     from novacron.dwcp import Dwcp
     from novacron.placement.lifetimes import Curves
 
-LOOK: Final = 10.0
-FEWEST_PREDICTIONS: Final = 300
-AGAIN: Final = 900.0
+POLL_INTERVAL_SECONDS: Final = 10.0
+MIN_PREDICTIONS: Final = 300
+REEVALUATE_SECONDS: Final = 900.0
 
 OwnLives = Callable[[], Awaitable[Sequence[tuple[int, float, bool]]]]
 """Returns kind, age in seconds and whether it ended for each local VM, oldest first."""
@@ -32,19 +32,21 @@ OwnLives = Callable[[], Awaitable[Sequence[tuple[int, float, bool]]]]
 class Engine:
     def __init__(self, root: Path, warn: Callable[[str], None], dwcp: Dwcp | None) -> None:
         self._dwcp = dwcp
-        self._bandwidth = Served(Registry(root, "bandwidth"), warn, self._hand_over)
-        self._lifetimes = Served(Registry(root, "lifetimes"), warn, self._judge_anew)
+        self._bandwidth = ServedModel(
+            Registry(root, "bandwidth"), warn, self._apply_bandwidth_model
+        )
+        self._lifetimes = ServedModel(Registry(root, "lifetimes"), warn, self._schedule_evaluation)
         self.models = (self._bandwidth, self._lifetimes)
-        self._handed_at = self._judged_at = -inf
+        self._activated_at = self._evaluated_at = -inf
 
     async def open(self) -> None:
         for served in self.models:
             await served.open()
 
-    def model(self, name: str) -> Served:
+    def model(self, name: str) -> ServedModel:
         return {served.name: served for served in self.models}[name]
 
-    def troubles(self) -> str:
+    def describe_problems(self) -> str:
         return "; ".join(served.trouble for served in self.models if served.trouble)
 
     # --- Bandwidth ---------------------------------------------------------------------------------
@@ -53,25 +55,25 @@ class Engine:
         if self._dwcp is None:
             return
         pba, served = self._dwcp.pba, self._bandwidth
-        await pba.wanted()
+        await pba.wait_until_needed()
         await served.load()
         while True:
             before = served.model, pba.quality()
-            await trio.sleep(LOOK)
+            await trio.sleep(POLL_INTERVAL_SECONDS)
             if served.model is not served.loaded:
                 # A disabled model makes no predictions, so its loss cannot improve.
-                if trio.current_time() - self._handed_at >= AGAIN:
-                    await served.try_again()
+                if trio.current_time() - self._activated_at >= REEVALUATE_SECONDS:
+                    await served.reset_drift()
             # Until the next sample, the figures are those of the previous model.
             elif served.model is before[0] and (found := pba.quality()) != before[1]:
                 names = ("model_loss", "simple_loss", "coverage", "latency_seconds")
                 quality = Quality(found.get("count", 0), *map(found.get, names))
-                await served.judge(quality, FEWEST_PREDICTIONS)
+                await served.check_drift(quality, MIN_PREDICTIONS)
 
-    async def _hand_over(self) -> None:
-        self._handed_at = trio.current_time()
+    async def _apply_bandwidth_model(self) -> None:
+        self._activated_at = trio.current_time()
         if self._dwcp is not None:
-            await self._dwcp.pba.use(self._bandwidth.model)
+            await self._dwcp.pba.set_model(self._bandwidth.model)
 
     # --- Lifetimes ---------------------------------------------------------------------------------
 
@@ -80,16 +82,16 @@ class Engine:
         served = self._lifetimes
         await served.load()
         curves = served.loaded
-        if curves is not None and trio.current_time() - self._judged_at >= AGAIN:
-            quality = await trio.to_thread.run_sync(_judged, curves, await lives())
+        if curves is not None and trio.current_time() - self._evaluated_at >= REEVALUATE_SECONDS:
+            quality = await trio.to_thread.run_sync(_evaluate_curves, curves, await lives())
             if curves is served.loaded:
-                await served.judge(quality, FEWEST_LIVES)
-                self._judged_at = trio.current_time()
+                await served.check_drift(quality, MIN_LIFETIMES)
+                self._evaluated_at = trio.current_time()
         found: Curves | None = served.model
         return found
 
-    async def _judge_anew(self) -> None:
-        self._judged_at = -inf
+    async def _schedule_evaluation(self) -> None:
+        self._evaluated_at = -inf
 
     # --- Training ----------------------------------------------------------------------------------
 
@@ -116,16 +118,16 @@ class Engine:
             series = await self._dwcp.pba.series() if self._dwcp else {}
             job["series"] = [series[peer] for peer in sorted(series)]
         await served.load()
-        made = await run_training(job, served.loaded, progress)
+        trained = await run_training(job, served.loaded, progress)
         return {
             "model": served.name,
-            "version": await served.add(base64.b64decode(made["weights"]), made["card"]),
-            "figures": made["card"]["figures"],
-            "better": made["better"],
+            "version": await served.add(base64.b64decode(trained["weights"]), trained["card"]),
+            "figures": trained["card"]["figures"],
+            "better": trained["better"],
         }
 
 
-def _judged(curves: Curves, rows: Sequence[Sequence[float]]) -> Quality:
+def _evaluate_curves(curves: Curves, rows: Sequence[Sequence[float]]) -> Quality:
     from novacron.placement.lifetimes import Curves, Lives
 
     if not rows:

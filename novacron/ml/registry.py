@@ -22,8 +22,8 @@ from novacron.sealed import read_sealed, write_sealed
 SHIPPED: Final = "shipped"
 """The version that comes with the release."""
 PACKAGED = Path(__file__).with_name(SHIPPED)
-CARD: Final = ("date", "data", "licence", "seed", "sha256", "method", "figures")
-KEPT: Final = 20
+CARD_FIELDS: Final = ("date", "data", "licence", "seed", "sha256", "method", "figures")
+MAX_VERSIONS: Final = 20
 """Limit on the promotion history and, separately, on unpromoted versions."""
 
 
@@ -31,7 +31,7 @@ def digest(weights: bytes) -> str:
     return hashlib.sha256(weights).hexdigest()
 
 
-def _intact(weights: bytes, sha256: str | None) -> bool:
+def _is_intact(weights: bytes, sha256: str | None) -> bool:
     """Verify weights against their digest, or without one against the archive's checksums."""
     if sha256 is not None:
         return digest(weights) == sha256
@@ -61,7 +61,7 @@ class Registry:
             with contextlib.suppress(ValueError):
                 card = json.loads(self._path(version, "json").read_bytes())
                 if isinstance(card, dict) and ("sha256" in card or version == SHIPPED):
-                    return {name: card[name] for name in CARD if name in card}
+                    return {name: card[name] for name in CARD_FIELDS if name in card}
             raise ValueError("the model card is corrupt")
 
     def weights(self, version: str) -> bytes:
@@ -69,7 +69,7 @@ class Registry:
         with self.reading(version):
             path = self._path(version, "npz")
             weights = path.read_bytes()
-            if not _intact(weights, self.card(version).get("sha256")):
+            if not _is_intact(weights, self.card(version).get("sha256")):
                 raise ValueError(f"{path} is corrupt: checksum mismatch")
             return weights
 
@@ -85,10 +85,10 @@ class Registry:
             ) from exc
         return [SHIPPED, *(kept["versions"] if kept else ())]
 
-    def note(self, promoted: Sequence[str]) -> None:
+    def save_promotions(self, promoted: Sequence[str]) -> None:
         """Save the list of promoted versions. Raises ModelUnavailableError."""
         with self._writing():
-            write_sealed(self._promotions, {"versions": list(promoted[1:][-KEPT:])})
+            write_sealed(self._promotions, {"versions": list(promoted[1:][-MAX_VERSIONS:])})
 
     def add(self, weights: bytes, card: JsonObject, promoted: Sequence[str]) -> str:
         """Store a new version and prune old unpromoted ones. Raises ModelUnavailableError."""
@@ -99,7 +99,7 @@ class Registry:
         with self._writing():
             write_durably(self._path(version, "npz"), weights)
             write_durably(self._path(version, "json"), text.encode())
-            for old in [one for one in versions[1:] if one not in promoted][: 1 - KEPT]:
+            for old in [one for one in versions[1:] if one not in promoted][: 1 - MAX_VERSIONS]:
                 for suffix in ("json", "npz"):
                     self._path(old, suffix).unlink(missing_ok=True)
         return version

@@ -17,7 +17,7 @@ from novacron.record import Record
 
 log = logging.getLogger("novacron.ml")
 
-DRIFT: Final = 1.1
+DRIFT_LOSS_RATIO: Final = 1.1
 """A model is disabled when its loss exceeds the baseline's by this factor."""
 
 IN_USE = Gauge(
@@ -56,7 +56,7 @@ class Quality(Record):
     latency_seconds: float | None = None
 
 
-class Served:
+class ServedModel:
     """The active version of one model. *swapped* is awaited when :attr:`model` may change."""
 
     def __init__(
@@ -93,32 +93,34 @@ class Served:
         try:
             self._promoted = await trio.to_thread.run_sync(self._registry.promoted)
         except ModelRefusedError as exc:
-            self._damaged(exc)
-        self.version, _ = await self._newest(self._registry.weights)
-        self._publish()
+            self._report_corrupt(exc)
+        self.version, _ = await self._read_newest(self._registry.weights)
+        self._update_metrics()
 
     async def load(self) -> None:
         """Load the most recently promoted valid version, if there is one."""
         async with self._lock:
             if self.loaded is None and self.version is not None:
-                self.version, self.loaded = await self._newest(self._read)
-                await self.try_again()
+                self.version, self.loaded = await self._read_newest(self._read_model)
+                await self.reset_drift()
 
     async def promote(self, version: str | None) -> None:
         """Activate *version*, by default the newest. A ModelError changes nothing."""
         async with self._lock:
-            version = await self._find(version)
-            model = await trio.to_thread.run_sync(self._read, version)
+            version = await self._resolve_version(version)
+            model = await trio.to_thread.run_sync(self._read_model, version)
             again = self._promoted[-1] == version
-            await self._adopt(self._promoted if again else [*self._promoted, version], model)
+            await self._activate(self._promoted if again else [*self._promoted, version], model)
 
     async def rollback(self) -> None:
         """Activate the last valid version before the latest promotion. Raises ModelError."""
         async with self._lock:
             for count in range(len(self._promoted) - 1, 0, -1):
                 with contextlib.suppress(ModelRefusedError):
-                    model = await trio.to_thread.run_sync(self._read, self._promoted[count - 1])
-                    return await self._adopt(self._promoted[:count], model)
+                    model = await trio.to_thread.run_sync(
+                        self._read_model, self._promoted[count - 1]
+                    )
+                    return await self._activate(self._promoted[:count], model)
         raise ModelRefusedError(
             f"cannot roll back model {self.name}",
             why="no valid earlier version was promoted",
@@ -130,36 +132,36 @@ class Served:
         async with self._lock:
             return await trio.to_thread.run_sync(self._registry.add, weights, card, self._promoted)
 
-    async def _adopt(self, promoted: list[str], model: Any) -> None:
+    async def _activate(self, promoted: list[str], model: Any) -> None:
         # A cancellation must not leave the stored and the active version different.
         with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(self._registry.note, promoted)
+            await trio.to_thread.run_sync(self._registry.save_promotions, promoted)
             self._promoted, self.version, self.loaded = promoted, promoted[-1], model
             self._damage = ""
-            await self.try_again()
+            await self.reset_drift()
         log.info("activated version %s of model %s", self.version, self.name)
 
-    async def _newest(self, read: Callable[[str], Any]) -> tuple[str | None, Any]:
+    async def _read_newest(self, read: Callable[[str], Any]) -> tuple[str | None, Any]:
         """Return the most recently promoted version that *read* accepts, with the result."""
         for version in reversed(self._promoted):
             try:
                 return version, await trio.to_thread.run_sync(read, version)
             except ModelRefusedError as exc:
-                self._damaged(exc)
+                self._report_corrupt(exc)
         return None, None
 
-    def _read(self, version: str) -> Any:
+    def _read_model(self, version: str) -> Any:
         from novacron.ml.weights import unpack
 
         with self._registry.reading(version):
             return unpack(self.name, self._registry.weights(version))
 
-    def _damaged(self, exc: ModelRefusedError) -> None:
+    def _report_corrupt(self, exc: ModelRefusedError) -> None:
         self._damage = str(exc)
         self._warn(self._damage)
         log.warning("%s", exc)
 
-    async def _find(self, typed: str | None) -> str:
+    async def _resolve_version(self, typed: str | None) -> str:
         versions = await trio.to_thread.run_sync(self._registry.versions)
         version = typed.lower().removeprefix("v") if typed else versions[-1]
         if version not in versions:
@@ -171,12 +173,12 @@ class Served:
 
     # --- Drift -------------------------------------------------------------------------------------
 
-    async def judge(self, quality: Quality, enough: int) -> None:
+    async def check_drift(self, quality: Quality, min_samples: int) -> None:
         """Disable or re-enable the model based on its *quality*, given enough samples."""
         self.quality = quality
         loss, simple = quality.loss, quality.simple_loss
-        if quality.samples >= enough and loss is not None and simple is not None:
-            if loss > DRIFT * simple and not self._drift:
+        if quality.samples >= min_samples and loss is not None and simple is not None:
+            if loss > DRIFT_LOSS_RATIO * simple and not self._drift:
                 self._drift = f"model {self.name} has drifted: its loss is {loss:.3g}, against {simple:.3g} for a simple rule; retrain it with `novacron ml train {self.name}`"
                 log.warning("%s", self._drift)
                 DRIFTS.inc(self.name)
@@ -184,15 +186,15 @@ class Served:
             elif loss <= simple and self._drift:
                 self._drift = ""
                 await self._swapped()
-        self._publish()
+        self._update_metrics()
 
-    async def try_again(self) -> None:
+    async def reset_drift(self) -> None:
         """Re-enable the model and clear its quality figures."""
         self._drift, self.quality = "", Quality()
-        self._publish()
+        self._update_metrics()
         await self._swapped()
 
-    def _publish(self) -> None:
+    def _update_metrics(self) -> None:
         IN_USE.set(float(self.version is not None and not self._drift), self.name)
         for field, gauge in GAUGES.items():
             if (value := getattr(self.quality, field)) is None:
@@ -204,9 +206,9 @@ class Served:
 
     async def view(self, version: str | None = None) -> JsonObject:
         """Describe the model with all versions, or only *version*. Raises ModelNotFoundError."""
-        only = [await self._find(version)] if version else None
+        only = [await self._resolve_version(version)] if version else None
         versions = await trio.to_thread.run_sync(
-            lambda: [self._described(one) for one in only or self._registry.versions()]
+            lambda: [self._describe_version(one) for one in only or self._registry.versions()]
         )
         return {
             "name": self.name,
@@ -217,7 +219,7 @@ class Served:
             "versions": versions,
         }
 
-    def _described(self, version: str) -> JsonObject:
+    def _describe_version(self, version: str) -> JsonObject:
         found: JsonObject = {"version": version, "card": {}, "problem": ""}
         try:
             found["card"] = self._registry.card(version)

@@ -18,7 +18,7 @@ from novacron.component import JsonObject
 from novacron.dwcp.pba import training
 from novacron.dwcp.pba.model import Model
 from novacron.dwcp.pba.traces import read_traces
-from novacron.ml.training import FEWEST_LIVES
+from novacron.ml.training import MIN_LIFETIMES
 from novacron.ml.weights import pack, unpack
 from novacron.placement.lifetimes import Curves, Lives
 
@@ -26,7 +26,7 @@ from novacron.placement.lifetimes import Curves, Lives
 def train(job: JsonObject) -> JsonObject:
     """Train the model that a job names. Raises ValueError or OSError for unusable data."""
     active = job["active"] and unpack(job["model"], base64.b64decode(job["active"]))
-    learn = _bandwidth if job["model"] == "bandwidth" else _lifetimes
+    learn = _train_bandwidth if job["model"] == "bandwidth" else _train_lifetimes
     model, data, figures = learn(job, active)
     model.check()
     return {
@@ -46,15 +46,17 @@ def train(job: JsonObject) -> JsonObject:
     }
 
 
-def _bandwidth(job: JsonObject, active: Model | None) -> tuple[Model, str, dict[str, float]]:
+def _train_bandwidth(job: JsonObject, active: Model | None) -> tuple[Model, str, dict[str, float]]:
     if job["traces"]:
         series = [trace.rates for trace in read_traces(Path(job["traces"]))]
     else:
         series = [numpy.array(rates, float) for rates in job["series"]]
-    model, figures = training.train(series, seed=job["seed"], progress=lambda done: _say(done=done))
-    series = [rates for rates in series if training.learned_length(len(rates))]
+    model, figures = training.train(
+        series, seed=job["seed"], progress=lambda done: _write_json_line(done=done)
+    )
+    series = [rates for rates in series if training.training_length(len(rates))]
     if active:
-        before = training.judge(active, series)["mae_to_simple"]
+        before = training.evaluate(active, series)["mae_to_simple"]
         figures["mae_to_active"] = figures["mae_to_simple"] / max(before, 1e-4)
     return (
         model,
@@ -63,11 +65,13 @@ def _bandwidth(job: JsonObject, active: Model | None) -> tuple[Model, str, dict[
     )
 
 
-def _lifetimes(job: JsonObject, active: Curves | None) -> tuple[Curves, str, dict[str, float]]:
+def _train_lifetimes(
+    job: JsonObject, active: Curves | None
+) -> tuple[Curves, str, dict[str, float]]:
     rows = job["lives"]
-    if len(rows) < FEWEST_LIVES:
+    if len(rows) < MIN_LIFETIMES:
         raise ValueError(
-            f"training needs {FEWEST_LIVES} VMs, existing or deleted, but this node has had {len(rows)}"
+            f"training needs {MIN_LIFETIMES} VMs, existing or deleted, but this node has had {len(rows)}"
         )
     cut = len(rows) * 4 // 5
     learned, held_out = Lives.of(rows[:cut]), Lives.of(rows[cut:])
@@ -79,7 +83,7 @@ def _lifetimes(job: JsonObject, active: Curves | None) -> tuple[Curves, str, dic
     return curves, f"{len(rows)} VMs of this node", figures
 
 
-def _say(**words: Any) -> None:
+def _write_json_line(**words: Any) -> None:
     sys.stdout.write(json.dumps(words) + "\n")
     sys.stdout.flush()
 
@@ -90,11 +94,11 @@ def main() -> None:
     with contextlib.suppress(PermissionError):  # A system call filter may forbid it.
         os.nice(5)
     try:
-        _say(**train(json.load(sys.stdin)))
+        _write_json_line(**train(json.load(sys.stdin)))
     except ValueError as exc:
-        _say(refused=str(exc))
+        _write_json_line(refused=str(exc))
     except OSError as exc:
-        _say(refused=f"{exc.filename}: {exc.strerror}")
+        _write_json_line(refused=f"{exc.filename}: {exc.strerror}")
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.ml.errors import ModelRefusedError, ModelUnavailableError
 
-FEWEST_LIVES: Final = 50
+MIN_LIFETIMES: Final = 50
 
 
 async def run_training(
@@ -32,13 +32,13 @@ async def run_training(
     start = partial(
         trio.run_process,
         [sys.executable, "-P", "-X", "utf8", "-m", "novacron.ml.trainer"],
-        stdin=await trio.to_thread.run_sync(_encoded, job, active),
+        stdin=await trio.to_thread.run_sync(_encode_job, job, active),
         stdout=subprocess.PIPE,
         check=False,
         # A single thread also makes the sums, and thus the weights, reproducible.
         env=os.environ | {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"},
     )
-    said: JsonObject = {}
+    output: JsonObject = {}
     async with trio.open_nursery() as nursery:
         process = await nursery.start(start)
         rest = b""
@@ -46,26 +46,26 @@ async def run_training(
             async for chunk in process.stdout:
                 *lines, rest = (rest + chunk).split(b"\n")
                 for line in lines:
-                    said |= json.loads(line)
-                progress(said.get("done", 0.0))
-    if "refused" in said:
+                    output |= json.loads(line)
+                progress(output.get("done", 0.0))
+    if "refused" in output:
         raise ModelRefusedError(
             f"cannot train model {job['model']}",
-            why=said["refused"],
+            why=output["refused"],
             remedy="choose other traces on the node"
             if job["traces"]
             else "train again once the node has collected more data",
         )
-    if "weights" not in said:
+    if "weights" not in output:
         raise ModelUnavailableError(
             f"training of model {job['model']} was interrupted",
             why=f"the training process exited with status {process.returncode}",
             remedy="check the node's standard error, and whether the host ran out of memory",
         )
-    return said
+    return output
 
 
-def _encoded(job: JsonObject, active: Any) -> bytes:
+def _encode_job(job: JsonObject, active: Any) -> bytes:
     from novacron.ml.weights import pack
 
     return json.dumps(job | {"active": active and base64.b64encode(pack(active)).decode()}).encode()

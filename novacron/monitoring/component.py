@@ -38,10 +38,10 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("novacron.monitoring")
 
-LAG_INTERVAL = 1.0
+LAG_INTERVAL_SECONDS = 1.0
 """Often enough to catch a stall within a scrape interval, yet free for an idle node."""
 
-SCRAPE_TIMEOUT = 10.0
+SCRAPE_TIMEOUT_SECONDS = 10.0
 """Prometheus's default scrape_timeout."""
 
 MAX_CONNECTIONS = 64
@@ -50,9 +50,9 @@ MAX_CONNECTIONS = 64
 MAX_WAITING_SPANS = 8192
 """Spans queued while the collector is unavailable; later ones are dropped."""
 
-LAST_SPANS_TIMEOUT = 2.0
+FINAL_FLUSH_SECONDS = 2.0
 
-READY_LOOK = 0.1
+READY_POLL_SECONDS = 0.1
 
 _spans = observe.Counter(
     "novacron_trace_spans_total",
@@ -109,14 +109,14 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         self._edit_unreported = False
         """Set if a key change already reloaded the files, so that :meth:`reread` reports it."""
         self._reading_rules = trio.Lock()
-        self._alerts_wanted = trio.Event()
+        self._alerts_requested = trio.Event()
         self._alerts_loaded = trio.Event()
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Start serving metrics. Raises the errors of :func:`open_listening`."""
         settings = self._settings
         listener = await open_listening(
-            Listener("monitoring", settings.listen_address, settings.port), again=self._port
+            Listener("monitoring", settings.listen_address, settings.port), previous_port=self._port
         )
         self._port = listener.port
         self._server = HttpServer("metrics", self._app, Limits(max_connections=MAX_CONNECTIONS))
@@ -125,7 +125,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         nursery.start_soon(self._measure_lag)
         self._node.publish_address("metrics", address)
         if settings.tracing.endpoint:
-            spans.record(self._keep_span, settings.tracing.sample_ratio)
+            spans.set_sink(self._queue_span, settings.tracing.sample_ratio)
             nursery.start_soon(self._export_spans)
         if settings.alerts.enabled:
             nursery.start_soon(self._evaluate_alerts)
@@ -134,7 +134,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         """Return the alerting service once it is loaded, or None if alerts are disabled."""
         if self._server is None or not self._settings.alerts.enabled:
             return None
-        self._alerts_wanted.set()
+        self._alerts_requested.set()
         await self._alerts_loaded.wait()
         return self._alerting
 
@@ -192,25 +192,25 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         if self._server is not None:
             self._server.abort()
             self._server = None
-        spans.record(None)
+        spans.set_sink(None)
         if self._exporter is not None:
-            with trio.move_on_after(LAST_SPANS_TIMEOUT):
+            with trio.move_on_after(FINAL_FLUSH_SECONDS):
                 await self._exporter.flush()
 
-    async def _ready(self) -> float:
+    async def _wait_until_ready(self) -> float:
         """Wait for READY, which imports would delay, and return the boot time in seconds."""
         while (seconds := self._node.ready_seconds) is None:  # noqa: ASYNC110
-            await trio.sleep(READY_LOOK)
+            await trio.sleep(READY_POLL_SECONDS)
         return seconds
 
-    def _keep_span(self, span: spans.Span) -> None:
+    def _queue_span(self, span: spans.Span) -> None:
         if len(self._spans) < MAX_WAITING_SPANS:
             self._spans.append(span)
         else:
             _spans.inc("dropped")
 
     async def _export_spans(self) -> None:
-        seconds = await self._ready()
+        seconds = await self._wait_until_ready()
         if self._exporter is None:
             await trio.to_thread.run_sync(import_module, "novacron.monitoring.tracing")
             from novacron.monitoring.tracing import Exporter, trace_boot
@@ -223,8 +223,8 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         if not self._settings.alerts.rule_files:
             # Defer the work past startup, unless custom rule files need checking at once.
             with trio.move_on_after(self._settings.alerts.interval):
-                await self._alerts_wanted.wait()
-        await self._ready()
+                await self._alerts_requested.wait()
+        await self._wait_until_ready()
         if self._alerting is None:
             found = await trio.to_thread.run_sync(self._read_rules)
             async with self._reading_rules:
@@ -254,7 +254,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
 
     async def _measure_lag(self) -> None:
         while True:
-            due = trio.current_time() + LAG_INTERVAL
+            due = trio.current_time() + LAG_INTERVAL_SECONDS
             await trio.sleep_until(due)
             late = trio.current_time() - due
             _lag.set(late)
@@ -280,7 +280,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
     async def _scrape(self, scope: Scope, send: Send) -> None:
         accept = (find_header(scope["headers"], b"accept") or b"").decode("latin-1")
         started = trio.current_time()
-        with trio.move_on_after(SCRAPE_TIMEOUT) as deadline:
+        with trio.move_on_after(SCRAPE_TIMEOUT_SECONDS) as deadline:
             # One at a time: scrapes that pile up would take all worker threads from the node.
             async with self._rendering:
                 text, content_type = await trio.to_thread.run_sync(

@@ -20,10 +20,10 @@ from novacron.config.schema import URL
 from novacron.errors import MonitoringError, UnavailableError
 from novacron.security.keys.references import read_secret, register
 
-TIMEOUT = 10.0
+TIMEOUT_SECONDS = 10.0
 """Per delivery; the default of OpenTelemetry and Prometheus."""
-MAX_ANSWER_BYTES = 65536
-_SEE_IT_RUNS = "check that the server is running and reachable"
+MAX_RESPONSE_BYTES = 65536
+_CHECK_SERVER = "check that the server is running and reachable"
 _CONNECT_SHARE = 0.8
 """Connecting times out first, so that its error can name the server or proxy."""
 
@@ -40,7 +40,7 @@ class RejectedError(DeliveryError):
     code = "monitoring.rejected"
 
 
-def secret(reference: str, key: str) -> str:
+def read_secret_line(reference: str, key: str) -> str:
     """Read the one-line secret that *reference* points to. Blocks on the disk."""
     line = text.as_utf8(read_secret(reference, key=key)).decode(errors="replace").strip()
     register(line)
@@ -68,17 +68,19 @@ def tls_context(ca_certificate: str | None) -> ssl.SSLContext:
 
 async def deliver(send: Callable[[], None], server: str, key: str) -> None:
     """Run the blocking *send* in a thread, with a timeout. Raises DeliveryError."""
-    why, remedy = f"no response within {TIMEOUT:g} s", _SEE_IT_RUNS
-    with trio.move_on_after(TIMEOUT):
+    why, remedy = f"no response within {TIMEOUT_SECONDS:g} s", _CHECK_SERVER
+    with trio.move_on_after(TIMEOUT_SECONDS):
         try:
             await trio.to_thread.run_sync(send, abandon_on_cancel=True)
             return
         except (OSError, ValueError, http.client.HTTPException) as exc:
-            why, remedy = _fault(exc, host_of(server))
+            why, remedy = _explain_failure(exc, host_of(server))
     raise DeliveryError(f"cannot send to {server}", why=why, remedy=remedy, key=key)
 
 
-def _fault(exc: BaseException, host: str, timeout_seconds: float = TIMEOUT) -> tuple[str, str]:
+def _explain_failure(
+    exc: BaseException, host: str, timeout_seconds: float = TIMEOUT_SECONDS
+) -> tuple[str, str]:
     """Return the cause and the remedy for a failed delivery."""
     why = outbound.reason(exc, host, timeout_seconds)
     if outbound.is_about_dates(exc):
@@ -86,7 +88,7 @@ def _fault(exc: BaseException, host: str, timeout_seconds: float = TIMEOUT) -> t
     if isinstance(exc, ssl.SSLCertVerificationError):
         why = f"the server's certificate is not trusted ({exc.verify_message})"
         return why, "check the server's name, or set monitoring.ca_certificate"
-    return why, _SEE_IT_RUNS
+    return why, _CHECK_SERVER
 
 
 class Endpoint:
@@ -127,7 +129,7 @@ class Endpoint:
 
     def _post(self, body: bytes, content_type: str) -> None:
         what, key = f"cannot send to {self.name}", self._key
-        written = self._url if self._url.startswith("http") else secret(self._url, key)
+        written = self._url if self._url.startswith("http") else read_secret_line(self._url, key)
         if not re.fullmatch(URL, written):
             raise DeliveryError(what, why="the value is not an http:// or https:// URL", key=key)
         url = urls.parse(written)
@@ -137,15 +139,15 @@ class Endpoint:
         headers = {"Content-Type": content_type, "User-Agent": f"novacron/{__version__}"}
         login_key = f"{key}_authorization"
         if self._authorization:
-            login = secret(self._authorization, login_key)
+            login = read_secret_line(self._authorization, login_key)
             headers["Authorization"] = login if " " in login else f"Bearer {login}"
         target = quote(f"{path}?{url.query}".removesuffix("?"), safe=punctuation)
         connection, target, routing, proxy = self._connect(url, target)
         with closing(connection):
-            connection.sock.settimeout(TIMEOUT)
+            connection.sock.settimeout(TIMEOUT_SECONDS)
             connection.request("POST", target, body, headers | routing)
             with connection.getresponse() as answer:
-                answer.read(MAX_ANSWER_BYTES)
+                answer.read(MAX_RESPONSE_BYTES)
         party = "the server"
         if proxy is not None and url.scheme == "http":
             if answer.status == 407:
@@ -164,7 +166,7 @@ class Endpoint:
     ) -> tuple[http.client.HTTPConnection, str, dict[str, str], proxies.Proxy | None]:
         """Connect to *url*; return the connection, request target, headers and proxy."""
         tls = self._tls_context() if url.scheme == "https" else None
-        port, seconds = url.port or urls.DEFAULT_PORTS[url.scheme], TIMEOUT * _CONNECT_SHARE
+        port, seconds = url.port or urls.DEFAULT_PORTS[url.scheme], TIMEOUT_SECONDS * _CONNECT_SHARE
         proxy = None
         try:
             proxy = proxies.select(self._proxy, url.scheme, url.host)
@@ -172,7 +174,7 @@ class Endpoint:
         except proxies.ProxyError as exc:
             raise self._proxy_failure(exc) from exc
         except (OSError, UnicodeError) as exc:
-            why, remedy = _fault(exc, url.host, seconds)
+            why, remedy = _explain_failure(exc, url.host, seconds)
             if proxy is not None:
                 why += f" (through {proxy})"
             elif self._proxy and (note := proxies.bypass_note(url.scheme, url.host)):
@@ -186,7 +188,7 @@ class Endpoint:
 
     def _tls_context(self) -> ssl.SSLContext:
         """Return the TLS context, cached until the CA file changes."""
-        stamp = documents.stamp(Path(self._ca_certificate)) if self._ca_certificate else None
+        stamp = documents.file_stamp(Path(self._ca_certificate)) if self._ca_certificate else None
         if self._tls is None or stamp != self._ca_stamp:
             self._tls, self._ca_stamp = tls_context(self._ca_certificate), stamp
         return self._tls

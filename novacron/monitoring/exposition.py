@@ -29,7 +29,7 @@ class _SeriesCollector(Collector):
 
     def collect(self) -> Iterator[Metric]:
         for series in self._series:
-            yield _family(series)
+            yield _to_metric_family(series)
 
 
 def render(series: Iterable[Series], accept: str) -> tuple[bytes, str]:
@@ -45,7 +45,7 @@ def registry_of(series: Iterable[Series]) -> CollectorRegistry:
     return registry
 
 
-def _family(series: Series) -> Metric:
+def _to_metric_family(series: Series) -> Metric:
     labels = series.label_names
     if isinstance(series, Histogram):
         histogram = HistogramMetricFamily(series.name, series.help, labels=labels)

@@ -82,8 +82,8 @@ _THREADS_WAITING = Gauge("novacron_trio_threads_waiting", "Tasks waiting for a w
 
 def snapshot(node: NodeView) -> list[Series]:
     """Copy all metrics for rendering in a thread. Call it on the event loop."""
-    _read_node(node)
-    _read_trio()
+    _update_node_metrics(node)
+    _update_trio_metrics()
     families: list[Any] = list(observe.collect())
     _DROPPED_SERIES.set(sum(max(0, len(one.values) - MAX_SERIES_PER_METRIC) for one in families))
     copies = [copy.copy(family) for family in families]
@@ -97,16 +97,16 @@ def snapshot(node: NodeView) -> list[Series]:
     return copies
 
 
-def _read_node(node: NodeView) -> None:
+def _update_node_metrics(node: NodeView) -> None:
     report, components = node.report(), node.components()
     _BUILD_INFO.set(1, __version__, platform.python_version())
     _NODE_STATE.values = _one_hot(NodeState, node.state)
     _BOOT_WARNINGS.set(len(node.warnings()))
-    _BOOT_SECONDS.values = _known({(): node.ready_seconds})
-    _BOOT_PARALLEL_EFFICIENCY.values = _known({(): report.get("efficiency")})
+    _BOOT_SECONDS.values = _drop_unknown({(): node.ready_seconds})
+    _BOOT_PARALLEL_EFFICIENCY.values = _drop_unknown({(): report.get("efficiency")})
     ended = [phase for phase in report["phases"] if phase["end"] is not None]
     _BOOT_PHASE_SECONDS.values = {(one["name"],): one["end"] - one["start"] for one in ended}
-    _START_SECONDS.values = _known({(c.name,): c.start_seconds for c in components})
+    _START_SECONDS.values = _drop_unknown({(c.name,): c.start_seconds for c in components})
     _RETRIES.values = {(c.name,): max(0, c.attempts - 1) for c in components}
     _RESTORATIONS.values = {(c.name,): c.restorations for c in components}
     _STATE.values, _HEALTH.values = {}, {}
@@ -115,7 +115,7 @@ def _read_node(node: NodeView) -> None:
         _HEALTH.values |= _one_hot(HealthState, c.health.state, c.name)
 
 
-def _read_trio() -> None:
+def _update_trio_metrics() -> None:
     loop = trio.lowlevel.current_statistics()
     threads = trio.to_thread.current_default_thread_limiter().statistics()
     _TASKS_LIVING.set(loop.tasks_living)
@@ -125,7 +125,7 @@ def _read_trio() -> None:
     _THREADS_WAITING.set(threads.tasks_waiting)
 
 
-def _known(values: Mapping[Labels, float | None]) -> dict[Labels, float]:
+def _drop_unknown(values: Mapping[Labels, float | None]) -> dict[Labels, float]:
     return {labels: value for labels, value in values.items() if value is not None}
 
 

@@ -21,12 +21,12 @@ from novacron.spans import Span, Value
 
 log = logging.getLogger("novacron.tracing")
 
-INTERVAL = 1.0
-LONGEST_PAUSE = 30.0
+EXPORT_INTERVAL_SECONDS = 1.0
+MAX_BACKOFF_SECONDS = 30.0
 RETRYABLE = (429, 502, 503, 504)
 """The only HTTP statuses after which OTLP allows a retry."""
-BATCH = 512
-MAX_TEXT = 512
+MAX_BATCH_SPANS = 512
+MAX_TEXT_CHARS = 512
 
 
 class Exporter:
@@ -58,22 +58,22 @@ class Exporter:
         }
         self._waiting = waiting
         self._outcomes = outcomes
-        self._turn = trio.Lock()
+        self._lock = trio.Lock()
         self.failure = ""
         """Why the last delivery failed."""
 
     async def run(self) -> None:
-        pause = INTERVAL
+        pause = EXPORT_INTERVAL_SECONDS
         while True:
             await self.flush()
-            pause = min(LONGEST_PAUSE, 2 * pause) if self.failure else INTERVAL
+            pause = min(MAX_BACKOFF_SECONDS, 2 * pause) if self.failure else EXPORT_INTERVAL_SECONDS
             await trio.sleep(pause)
 
     async def flush(self) -> None:
-        async with self._turn:
+        async with self._lock:
             # Only the spans queued so far: a busy node would otherwise send them one by one.
-            for _ in range(0, len(self._waiting), BATCH):
-                batch, outcome = self._waiting[:BATCH], "sent"
+            for _ in range(0, len(self._waiting), MAX_BATCH_SPANS):
+                batch, outcome = self._waiting[:MAX_BATCH_SPANS], "sent"
                 body = await trio.to_thread.run_sync(_encode, batch, self._resource)
                 try:
                     await self._endpoint.post(body, "application/x-protobuf")
@@ -92,9 +92,9 @@ def trace_boot(report: JsonObject, seconds: float) -> None:
     """Record the spans of a boot from its report, since tracing was not yet running."""
     boot = Span("boot", b"")
     boot.sampled, boot.started_at = True, report["started"]
-    boot.note(boot_id=report["boot_id"])
+    boot.set_attributes(boot_id=report["boot_id"])
 
-    def past(name: str, parent: Span, step: JsonObject) -> Span:
+    def record_step(name: str, parent: Span, step: JsonObject) -> Span:
         span = Span(name, parent.context)
         span.started_at = boot.started_at + step["start"]
         error = step["error"]["what"] if step.get("error") else ""
@@ -102,41 +102,41 @@ def trace_boot(report: JsonObject, seconds: float) -> None:
         return span
 
     steps = (*report["prelude"], *report["phases"])
-    phases = {step["name"]: past(f"boot {step['name']}", boot, step) for step in steps}
+    phases = {step["name"]: record_step(f"boot {step['name']}", boot, step) for step in steps}
     for component in report["components"]:
         for attempt in component["attempts"]:
-            past(f"start {component['name']}", phases[component["phase"]], attempt)
+            record_step(f"start {component['name']}", phases[component["phase"]], attempt)
     boot.end(at=boot.started_at + seconds)
 
 
 def _encode(batch: Sequence[Span], resource: Mapping[str, Value]) -> bytes:
     request = ExportTraceServiceRequest()
-    of_node = request.resource_spans.add(resource={"attributes": _attributes(resource)})
+    of_node = request.resource_spans.add(resource={"attributes": _encode_attributes(resource)})
     encoded = of_node.scope_spans.add(scope={"name": "novacron", "version": __version__}).spans
     for span in batch:
         assert span.ended_at is not None
-        failed = Status(code=Status.STATUS_CODE_ERROR, message=_text(span.error))
+        failed = Status(code=Status.STATUS_CODE_ERROR, message=_sanitize_text(span.error))
         encoded.add(
             trace_id=span.trace_id,
             span_id=span.id,
             parent_span_id=span.parent_id,
-            name=_text(span.name),
+            name=_sanitize_text(span.name),
             kind=f"SPAN_KIND_{span.kind.upper()}",
             start_time_unix_nano=int(span.started_at * 1e9),
             end_time_unix_nano=int(span.ended_at * 1e9),
-            attributes=_attributes(span.attributes),
+            attributes=_encode_attributes(span.attributes),
             status=failed if span.error else None,
         )
     return bytes(request.SerializeToString())
 
 
-def _attributes(values: Mapping[str, Value]) -> list[KeyValue]:
-    return [KeyValue(key=key, value=_value(value)) for key, value in values.items()]
+def _encode_attributes(values: Mapping[str, Value]) -> list[KeyValue]:
+    return [KeyValue(key=key, value=_encode_value(value)) for key, value in values.items()]
 
 
-def _value(value: Value) -> AnyValue:
+def _encode_value(value: Value) -> AnyValue:
     if isinstance(value, str):
-        return AnyValue(string_value=_text(value))
+        return AnyValue(string_value=_sanitize_text(value))
     if isinstance(value, bool):
         return AnyValue(bool_value=value)
     if isinstance(value, int) and value.bit_length() < 64:
@@ -144,6 +144,6 @@ def _value(value: Value) -> AnyValue:
     return AnyValue(double_value=value)
 
 
-def _text(text: str) -> str:
+def _sanitize_text(text: str) -> str:
     # A file's name need not be UTF-8, which protobuf demands.
-    return mask(text)[:MAX_TEXT].encode(errors="backslashreplace").decode()
+    return mask(text)[:MAX_TEXT_CHARS].encode(errors="backslashreplace").decode()

@@ -16,15 +16,15 @@ from novacron.security.access.policy import RULES, decide
 
 logger = logging.getLogger("novacron.network")
 
-OUTCOME_TIMEOUT: Final = 2.0
+AUDIT_TIMEOUT_SECONDS: Final = 2.0
 """For recording a request's outcome, even if the session has ended."""
 
-_STRANGERS: Final = frozenset({"untrusted", "expired", "no_certificate"})
+_CERTIFICATE_FAILURES: Final = frozenset({"untrusted", "expired", "no_certificate"})
 
 DENIED = Counter("novacron_peer_requests_denied_total", "Peer requests that were denied.")
 
 
-def guarded(method: str, handler: RequestHandler, audit: AuditLog) -> RequestHandler:
+def with_authorization(method: str, handler: RequestHandler, audit: AuditLog) -> RequestHandler:
     """Wrap *handler* to enforce the access rule for *method* and to audit changes.
 
     A change is audited before it starts and after it ends. Raises ValueError if there is no rule.
@@ -33,7 +33,7 @@ def guarded(method: str, handler: RequestHandler, audit: AuditLog) -> RequestHan
     if rule is None:
         raise ValueError(f"no access rule for {method}; see novacron/security/access/policy.py")
 
-    async def record(session: PeerSession, outcome: str) -> None:
+    async def audit_outcome(session: PeerSession, outcome: str) -> None:
         await audit.append(
             action=method,
             actor=f"node:{session.node_id}",
@@ -42,7 +42,7 @@ def guarded(method: str, handler: RequestHandler, audit: AuditLog) -> RequestHan
             source=session.stream.peer_address,
         )
 
-    async def answer(session: PeerSession, body: bytes) -> bytes:
+    async def handle_request(session: PeerSession, body: bytes) -> bytes:
         # Evaluated per request, since the rule may have changed since registration.
         decision = decide(Principal("certificate", session.node_id, Role.NODE), method)
         if not decision.allowed:
@@ -53,26 +53,28 @@ def guarded(method: str, handler: RequestHandler, audit: AuditLog) -> RequestHan
             raise error
         if not rule.changes:
             return await handler(session, body)
-        await record(session, "started")
+        await audit_outcome(session, "started")
         outcome = "failure"
         try:
-            answered = await handler(session, body)
+            response = await handler(session, body)
             outcome = "success"
-            return answered
+            return response
         finally:
-            with trio.CancelScope(shield=True, deadline=trio.current_time() + OUTCOME_TIMEOUT):
+            with trio.CancelScope(
+                shield=True, deadline=trio.current_time() + AUDIT_TIMEOUT_SECONDS
+            ):
                 try:
-                    await record(session, outcome)
+                    await audit_outcome(session, outcome)
                 except NovaCronError as exc:
                     logger.error("cannot audit the outcome of a peer request: %s", exc)
 
-    return answer
+    return handle_request
 
 
 async def record_rejection(audit: AuditLog, address: str, error: NovaCronError) -> None:
     """Record a handshake that failed with *error*, if the caller's identity was the reason."""
     if isinstance(error, SecurityError) or (
-        isinstance(error, TlsError) and error.reason in _STRANGERS
+        isinstance(error, TlsError) and error.reason in _CERTIFICATE_FAILURES
     ):
         await _record_denial(audit, "peer.session", "anonymous", "session", address, error)
 

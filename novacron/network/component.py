@@ -25,16 +25,16 @@ from novacron.config.schema import NetworkSettings
 from novacron.data_directory import DataDirectory
 from novacron.environment import Identity
 from novacron.errors import NovaCronError
-from novacron.network.authorization import guarded
+from novacron.network.authorization import with_authorization
 from novacron.network.contacts import Contacts, parse_address
 from novacron.network.errors import NetworkStoppingError
 from novacron.network.handshakes import Handshakes
-from novacron.network.id_conflicts import IN_USE, Claims, Disputes
+from novacron.network.id_conflicts import IN_USE, IdConflictMonitor, OwnIdConflicts
 from novacron.network.listener import AcceptLoop
 from novacron.network.member_file import MemberFile
 from novacron.network.members import MEMBERS, Member, Members, own_member
 from novacron.network.metrics import SESSIONS_ENDED
-from novacron.network.probes import PROBE, answer_probe, witnesses
+from novacron.network.probes import PROBE, find_witnesses, handle_probe
 from novacron.network.registry import SessionRegistry
 from novacron.network.seeds import Seed
 from novacron.network.session import PeerSession, RequestHandler
@@ -47,10 +47,10 @@ from novacron.security.errors import PeerRejectedError
 
 logger = logging.getLogger("novacron.network")
 
-PROBE_TIMEOUT: Final = 0.8
+PROBE_TIMEOUT_SECONDS: Final = 0.8
 """Shorter than a deep health check's timeout, so that the check reports the real cause."""
 
-GOODBYE_TIMEOUT: Final = 3.0
+GOODBYE_TIMEOUT_SECONDS: Final = 3.0
 """Idle sessions are then dropped, so that a dead peer does not use up boot.stop.drain."""
 
 PUSH_TIMEOUT_SECONDS: Final = 3.0
@@ -91,8 +91,8 @@ class Network(ObservableComponent, Component):
 
     def _reset(self) -> None:
         self._registry = SessionRegistry()
-        self._disputes: Disputes | None = None
-        self._claims: Claims | None = None
+        self._disputes: IdConflictMonitor | None = None
+        self._claims: OwnIdConflicts | None = None
         self._handshakes: Handshakes | None = None
         self._members: Members | None = None
         self._member_file: MemberFile | None = None
@@ -110,9 +110,9 @@ class Network(ObservableComponent, Component):
         return self._accept_loop.listener.address if self._accept_loop else None
 
     @property
-    def shut_out(self) -> str:
+    def rejection_reason(self) -> str:
         """Why the cluster rejects this node, or an empty string."""
-        return self._handshakes.shut_out if self._handshakes is not None else ""
+        return self._handshakes.rejection_reason if self._handshakes is not None else ""
 
     def session(self, node_id: str) -> PeerSession | None:
         """Return the session with a node, or None if there is none or its id is duplicated."""
@@ -171,14 +171,14 @@ class Network(ObservableComponent, Component):
         """
         if method in self._handlers:
             raise ValueError(f"method {method} already has a handler")
-        self._handlers[method] = self._unless_disputed(
-            guarded(method, handler, self._security.audit)
+        self._handlers[method] = self._reject_duplicate_ids(
+            with_authorization(method, handler, self._security.audit)
         )
 
-    def _unless_disputed(self, serve: RequestHandler) -> RequestHandler:
+    def _reject_duplicate_ids(self, serve: RequestHandler) -> RequestHandler:
         async def serve_one(session: PeerSession, body: bytes) -> bytes:
             # Handlers keep their state by node id, which two nodes must not share.
-            await self._registry.check(session.node_id)
+            await self._registry.wait_id_unique(session.node_id)
             return await serve(session, body)
 
         return serve_one
@@ -201,11 +201,11 @@ class Network(ObservableComponent, Component):
         """
         expelled: list[tuple[str, NovaCronError]] = []
         for session in self._registry.all():
-            error = self._distrusted(session.node_id, session.serial, session.issuer)
+            error = self._distrust_error(session.node_id, session.serial, session.issuer)
             if error is not None:
-                session.expel(error, error.told)
+                session.expel(error, error.peer_message)
         for node_id, (serial, issuer) in list(self._last_certificates.items()):
-            error = self._distrusted(node_id, serial, issuer)
+            error = self._distrust_error(node_id, serial, issuer)
             if error is not None:
                 del self._last_certificates[node_id]
                 expelled.append((node_id, error))
@@ -220,7 +220,7 @@ class Network(ObservableComponent, Component):
         The old session closes once its requests are answered. Raises as :meth:`reach`.
         """
         if self._contacts is not None:
-            await self._contacts.again(session)
+            await self._contacts.redial(session)
 
     # The component contract ------------------------------------------------------------------
 
@@ -237,12 +237,15 @@ class Network(ObservableComponent, Component):
             parse_address(settings.advertise_address, "network.advertise_address")
         certificates = self._security.certificates
         listener = await open_tls_listener(
-            settings.listen_address, settings.port, certificates.server_context, again=self._port
+            settings.listen_address,
+            settings.port,
+            certificates.server_context,
+            previous_port=self._port,
         )
         bound, self._port = split_address(listener.address)
         self._accept_loop = AcceptLoop(
             listener,
-            self._accepted,
+            self._handle_incoming,
             max_connections=settings.max_connections,
             max_per_host=settings.max_connections_per_peer,
         )
@@ -257,15 +260,17 @@ class Network(ObservableComponent, Component):
             idle_timeout=settings.idle_timeout,
             ping_interval=settings.ping_interval,
         )
-        self._disputes = Disputes(self._registry, nursery)
-        self._claims = Claims(self._identity.node_id)
-        self._handlers[IN_USE] = guarded(IN_USE, self._claims.hear, self._security.audit)
+        self._disputes = IdConflictMonitor(self._registry, nursery)
+        self._claims = OwnIdConflicts(self._identity.node_id)
+        self._handlers[IN_USE] = with_authorization(
+            IN_USE, self._claims.handle_conflict_report, self._security.audit
+        )
         self._handshakes = Handshakes(self._security, settings, local, self._handlers, self._claims)
 
         def serve(session: PeerSession, address: str) -> None:
-            self._admit(session, address)
+            self._register_session(session, address)
             # The session is shared, so detach it from the dialling caller's trace span.
-            spans.within(None).run(nursery.start_soon, self._serve_dialled, session)
+            spans.context_with(None).run(nursery.start_soon, self._serve_dialled, session)
 
         own = own_member(
             self._identity.node_id, self._identity.node_name, local.address, self._port
@@ -277,10 +282,12 @@ class Network(ObservableComponent, Component):
             )
             await self._member_file.load()
             nursery.start_soon(self._member_file.run)
-        probe = partial(answer_probe, self._registry)
-        self._handlers[PROBE] = guarded(PROBE, probe, self._security.audit)
-        heard = guarded(MEMBERS, self._members.hear, self._security.audit)
-        self._handlers[MEMBERS] = self._unless_disputed(heard)
+        probe = partial(handle_probe, self._registry)
+        self._handlers[PROBE] = with_authorization(PROBE, probe, self._security.audit)
+        handle_members = with_authorization(
+            MEMBERS, self._members.handle_gossip, self._security.audit
+        )
+        self._handlers[MEMBERS] = self._reject_duplicate_ids(handle_members)
         contacts = Contacts(self._members, self._registry, self._handshakes.dial, serve)
         contacts.seeds = self._seeds = [
             Seed(host, port, seed, dial=contacts.connect, registry=self._registry)
@@ -301,10 +308,10 @@ class Network(ObservableComponent, Component):
         self._dialling.cancel()
         for session in self._registry.all():
             session.leave(GoodbyeReason.STOPPING, "the node is stopping")
-        with trio.move_on_after(GOODBYE_TIMEOUT):
+        with trio.move_on_after(GOODBYE_TIMEOUT_SECONDS):
             await self._registry.wait_empty()
         for session in self._registry.all():
-            if not session.machine.owed:
+            if not session.protocol.incoming_ids:
                 session.abort()
         await self._registry.wait_empty()
 
@@ -324,7 +331,7 @@ class Network(ObservableComponent, Component):
             return Health(HealthState.UNHEALTHY, "the peer listener is not accepting connections")
         details = {"sessions": len(self._registry), **loop.statistics()}
         if depth is not HealthDepth.SHALLOW:
-            if not loop.saturated and not await loop.probe(PROBE_TIMEOUT):
+            if not loop.saturated and not await loop.probe(PROBE_TIMEOUT_SECONDS):
                 return Health(
                     HealthState.UNHEALTHY,
                     "the peer listener did not accept a test connection",
@@ -336,7 +343,7 @@ class Network(ObservableComponent, Component):
                     HealthState.DEGRADED, "cannot connect to any of network.seeds", details
                 )
         if self._claims is not None and (places := self._claims.addresses()):
-            return Health(HealthState.DEGRADED, self._claims.sentence(*places), details)
+            return Health(HealthState.DEGRADED, self._claims.describe_conflict(*places), details)
         return Health(HealthState.HEALTHY, "", details)
 
     def statistics(self) -> Mapping[str, Any]:
@@ -345,7 +352,7 @@ class Network(ObservableComponent, Component):
             "address": self.address,
             "listener": loop.statistics() if loop is not None else None,
             "sessions": len(self._registry),
-            "peers": [session.describe() for session in self._registry.everyone()],
+            "peers": [session.describe() for session in self._registry.all_peers()],
             "seeds": [seed.statistics() for seed in self._seeds],
         }
 
@@ -354,18 +361,18 @@ class Network(ObservableComponent, Component):
         if self._members is None:
             return []
         own = self._members.own
-        rows = [_row(own, "this node", 0.0)]
+        rows = [_node_row(own, "this node", 0.0)]
         for member in sorted(self._members.all(), key=lambda each: (each.name, each.node_id)):
             node_id = member.node_id
             state = "connected" if self._registry.find(node_id) is not None else "no session"
-            if node_id in self._registry.disputed:
+            if node_id in self._registry.duplicate_ids:
                 state = "id in use twice"
-            rows.append(_row(member, state, self._members.seen_seconds(node_id)))
+            rows.append(_node_row(member, state, self._members.seen_seconds(node_id)))
         return rows
 
-    async def witnesses(self, node_id: str) -> list[str]:
+    async def find_witnesses(self, node_id: str) -> list[str]:
         """Return the ids of the nodes that can ping *node_id*, closing its dead sessions."""
-        return await witnesses(self._registry, self._identity.node_id, node_id)
+        return await find_witnesses(self._registry, self._identity.node_id, node_id)
 
     async def remove_member(self, node_id: str) -> bool:
         """Durably remove a node here and on all peers; return False if it is still connected.
@@ -388,11 +395,11 @@ class Network(ObservableComponent, Component):
                 for seed in self._seeds:
                     nursery.start_soon(seed.run)
 
-    async def _accepted(self, incoming: TlsIncoming) -> None:
+    async def _handle_incoming(self, incoming: TlsIncoming) -> None:
         assert self._handshakes is not None
         session = await self._handshakes.accept(incoming)
         if session is not None:
-            self._admit(session, None)
+            self._register_session(session, None)
             await self._serve(session)
 
     async def _serve_dialled(self, session: PeerSession) -> None:
@@ -402,27 +409,27 @@ class Network(ObservableComponent, Component):
             # As with accepted sessions, one peer must not be able to crash the component.
             logger.exception("a peer session failed", extra={"peer": session.node_id})
 
-    def _admit(self, session: PeerSession, dialled: str | None) -> None:
+    def _register_session(self, session: PeerSession, dialled: str | None) -> None:
         """Add *session* to the registry; :meth:`_serve` removes it."""
         assert self._contacts is not None
         assert self._disputes is not None
         assert self._handshakes is not None
-        self._contacts.learn(session, dialled)
+        self._contacts.remember_addresses(session, dialled)
         self._registry.add(session)
-        self._disputes.look(session.node_id)
-        self._handshakes.shut_out = ""
+        self._disputes.check_node(session.node_id)
+        self._handshakes.rejection_reason = ""
         self.members.revoked.discard(session.node_id)
         self._last_certificates.pop(session.node_id, None)
         self._last_certificates[session.node_id] = (session.serial, session.issuer)
         while len(self._last_certificates) > MAX_SERIALS:
             del self._last_certificates[next(iter(self._last_certificates))]
-        if self._distrusted(session.node_id, session.serial, session.issuer) is not None:
+        if self._distrust_error(session.node_id, session.serial, session.issuer) is not None:
             # Revoked during the handshake.
             self.expel_revoked()
         elif self._stopping:
             session.leave(GoodbyeReason.STOPPING, "the node is stopping")
 
-    def _distrusted(self, node_id: str, serial: str, issuer: str) -> PeerRejectedError | None:
+    def _distrust_error(self, node_id: str, serial: str, issuer: str) -> PeerRejectedError | None:
         certificates = self._security.certificates
         what = f"node {node_id} is no longer trusted"
         found = certificates.revocations.find(serial)
@@ -432,9 +439,9 @@ class Network(ObservableComponent, Component):
                 why=f"its certificate {serial} {found}",
                 remedy="see the runbook certificate-revoked",
             )
-            error.told = f"{serial} {found}"
+            error.peer_message = f"{serial} {found}"
             return error
-        if certificates.replaced(issuer):
+        if certificates.is_retired_ca(issuer):
             return PeerRejectedError(
                 what,
                 why=f"its certificate {serial} was issued by a retired CA",
@@ -455,11 +462,11 @@ class Network(ObservableComponent, Component):
         else:
             SESSIONS_ENDED.inc(outcome.reason)
             assert self._handshakes is not None
-            error = self._handshakes.explain(outcome.error)
+            error = self._handshakes.translate_error(outcome.error)
             logger.warning("peer session lost: %s", error, extra=fields)
 
 
-def _row(member: Member, state: str, seen_seconds: float) -> dict[str, Any]:
+def _node_row(member: Member, state: str, seen_seconds: float) -> dict[str, Any]:
     return {
         "node_id": member.node_id,
         "name": member.name,

@@ -17,13 +17,13 @@ from novacron.network.seeds import Dial, Seed, SelfDialledError
 from novacron.network.session import PeerSession
 from novacron.protocol.states import State
 
-MIN_PREFIX: Final = 4
+MIN_PREFIX_CHARS: Final = 4
 """A shorter node id prefix would become ambiguous as the cluster grows."""
 MAX_NODES: Final = 1024
 """Nodes whose addresses are remembered; the least recently seen are evicted."""
 MAX_ADDRESSES: Final = 3
 """Per node: the advertised address, and one or two that it was dialled at."""
-MAX_NAMED: Final = 8
+MAX_NODES_IN_ERROR: Final = 8
 _ID_CHARACTERS: Final = frozenset("0123456789abcdef-")
 """Any other character makes it a host name. A host name of only these needs a port."""
 DEFAULT_PORT: Final = 7401
@@ -59,7 +59,7 @@ class Contacts:
         # Dialled addresses only: an advertised one may really belong to another node.
         self._dialled: dict[str, str] = {}
 
-    def learn(self, session: PeerSession, dialled: str | None) -> None:
+    def remember_addresses(self, session: PeerSession, dialled: str | None) -> None:
         """Record the addresses at which a session's peer was dialled or says that it listens."""
         addresses = self._addresses.pop(session.node_id, [])
         self._addresses[session.node_id] = addresses
@@ -105,7 +105,7 @@ class Contacts:
             attempt.done.set()
         return attempt.session
 
-    async def again(self, session: PeerSession) -> PeerSession:
+    async def redial(self, session: PeerSession) -> PeerSession:
         """Dial the node of *session* again, to replace that session. Raises as :meth:`reach`."""
         failure: NovaCronError | None = None
         for address in list(self._addresses.get(session.node_id, ())):
@@ -125,11 +125,11 @@ class Contacts:
             return await self._reach_address(f"{node}:{DEFAULT_PORT}")
         if ":" in node:
             return await self._reach_address(node)
-        if (named := self._named(node)) is not None:
+        if (named := self._id_by_name(node)) is not None:
             return await self._reach_node(named, node)
         if not set(node.lower()) <= _ID_CHARACTERS:
             return await self._reach_address(f"{node}:{DEFAULT_PORT}")
-        return await self._reach_node(self._resolve(node), node)
+        return await self._reach_node(self._resolve_id_prefix(node), node)
 
     async def _reach_address(self, text: str) -> PeerSession:
         host, port = parse_address(text)
@@ -138,8 +138,8 @@ class Contacts:
         known = [seed.node_id for seed in seeds] + [self._dialled.get(address)]
         for node_id in known:
             if node_id is not None:
-                await self._registry.check(node_id)
-                if (session := self._live(node_id)) is not None:
+                await self._registry.wait_id_unique(node_id)
+                if (session := self._open_session(node_id)) is not None:
                     return session
         try:
             session = await self.connect(host, port)
@@ -148,22 +148,24 @@ class Contacts:
         for seed in seeds:
             # So that the seed adopts this session instead of dialling another.
             seed.node_id = session.node_id
-        await self._registry.check(session.node_id)
-        return self._live(session.node_id) or session
+        await self._registry.wait_id_unique(session.node_id)
+        return self._open_session(session.node_id) or session
 
     async def _reach_node(self, node_id: str, text: str) -> PeerSession:
-        await self._registry.check(node_id)
-        self._members.check(node_id)
-        session = self._live(node_id)
+        await self._registry.wait_id_unique(node_id)
+        self._members.check_id_unique(node_id)
+        session = self._open_session(node_id)
         if session is not None:
             return session
         failure: NovaCronError | None = None
         found = ""
         addresses = list(self._addresses.get(node_id, ()))
-        if told := self._members.address(node_id):
-            addresses.append(told)
+        if gossiped := self._members.address(node_id):
+            addresses.append(gossiped)
         for address in dict.fromkeys(addresses):
-            if (other := self._dialled.get(address, node_id)) != node_id and self._live(other):
+            if (other := self._dialled.get(address, node_id)) != node_id and self._open_session(
+                other
+            ):
                 # Dialling it would replace that session at every attempt to reach a dead member.
                 found = f"{address} now belongs to node {other}"
                 continue
@@ -175,8 +177,8 @@ class Contacts:
                 failure = exc
             else:
                 if session.node_id == node_id:
-                    await self._registry.check(node_id)
-                    return self._live(node_id) or session
+                    await self._registry.wait_id_unique(node_id)
+                    return self._open_session(node_id) or session
                 found = f"{address} now belongs to node {session.node_id}"
         if failure is not None:
             raise failure
@@ -187,27 +189,27 @@ class Contacts:
             key="network.seeds",
         )
 
-    def _named(self, text: str) -> str | None:
+    def _id_by_name(self, text: str) -> str | None:
         """Return the id of the node named *text*, or None."""
-        found = self._members.find(text)
+        found = self._members.ids_by_name(text)
         if len(found) > 1:
             raise PeerAmbiguousError(
                 f"ambiguous node name {text!r}",
-                why=f"{_listed(found)} have that name",
+                why=f"{_format_node_list(found)} have that name",
                 remedy="specify a node id prefix, or give each node a unique system.name",
             )
         if found == [self._own_id]:
             raise _self_error(text)
         return found[0] if found else None
 
-    def _resolve(self, text: str) -> str:
+    def _resolve_id_prefix(self, text: str) -> str:
         """Return the full id of the node whose id starts with *text*."""
         name = text.lower()
         # A dict keeps the order, so that connected nodes are listed first.
-        known = dict.fromkeys(self._known())
+        known = dict.fromkeys(self._known_node_ids())
         if name in known:
             return name
-        if len(name) >= MIN_PREFIX:
+        if len(name) >= MIN_PREFIX_CHARS:
             if self._own_id.startswith(name):
                 raise _self_error(text)
             matches = [node_id for node_id in known if node_id.startswith(name)]
@@ -216,31 +218,33 @@ class Contacts:
             if matches:
                 raise PeerAmbiguousError(
                     f"ambiguous node id prefix {text!r}",
-                    why=_listed(matches),
+                    why=_format_node_list(matches),
                     remedy="specify more characters of the id",
                 )
         raise PeerUnknownError(
             f"unknown node {text!r}",
-            why=f"known nodes: {_listed(list(known))}" if known else "no other nodes are known yet",
-            remedy=f"specify a node name, an id prefix of at least {MIN_PREFIX} characters, or host:port; `novacron nodes` lists them",
+            why=f"known nodes: {_format_node_list(list(known))}"
+            if known
+            else "no other nodes are known yet",
+            remedy=f"specify a node name, an id prefix of at least {MIN_PREFIX_CHARS} characters, or host:port; `novacron nodes` lists them",
         )
 
-    def _known(self) -> list[str]:
+    def _known_node_ids(self) -> list[str]:
         seeds = [seed.node_id for seed in self.seeds if seed.node_id is not None]
-        told = [each.node_id for each in self._members.all()]
+        gossiped = [each.node_id for each in self._members.all()]
         return (
-            [session.node_id for session in self._registry.everyone()]
+            [session.node_id for session in self._registry.all_peers()]
             + list(self._addresses)
             + seeds
-            + told
+            + gossiped
         )
 
-    def _live(self, node_id: str) -> PeerSession | None:
+    def _open_session(self, node_id: str) -> PeerSession | None:
         """Return the node's session, unless it is closing."""
         session = self._registry.find(node_id)
         if session is None or session.outcome is not None:
             return None
-        return session if session.machine.state is State.OPEN else None
+        return session if session.protocol.state is State.OPEN else None
 
 
 def parse_address(text: str, key: str = "") -> tuple[str, int]:
@@ -256,9 +260,9 @@ def parse_address(text: str, key: str = "") -> tuple[str, int]:
         ) from None
 
 
-def _listed(nodes: list[str]) -> str:
-    more = len(nodes) - MAX_NAMED
-    return ", ".join(nodes[:MAX_NAMED]) + (f" and {more} more" if more > 0 else "")
+def _format_node_list(nodes: list[str]) -> str:
+    more = len(nodes) - MAX_NODES_IN_ERROR
+    return ", ".join(nodes[:MAX_NODES_IN_ERROR]) + (f" and {more} more" if more > 0 else "")
 
 
 def _self_error(text: str) -> PeerIsSelfError:

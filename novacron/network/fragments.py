@@ -9,20 +9,20 @@ from novacron.network.session import PeerSession
 from novacron.protocol.events import ConnectionLostError
 from novacron.units import MIB
 
-MOST: Final = 64 * MIB
-_MARK: Final = b"\x01"
+MAX_MESSAGE_BYTES: Final = 64 * MIB
+_FRAGMENT_MARKER: Final = b"\x01"
 """An unfragmented message must not start with this."""
-_HEAD: Final = 17
+_HEADER_BYTES: Final = 17
 """The marker, the message id and the total length."""
-_HELD: Final = 8
-_ROOM: Final = 1024
+_MAX_PENDING_MESSAGES: Final = 8
+_FRAME_OVERHEAD_BYTES: Final = 1024
 
 
-def room(session: PeerSession) -> int:
+def max_fragment_bytes(session: PeerSession) -> int:
     """Return how many bytes of a message fit in one frame to this peer."""
     assert session.peer is not None
     frame = session.peer.max_frame_bytes
-    return max(frame - _ROOM, frame // 2)
+    return max(frame - _FRAME_OVERHEAD_BYTES, frame // 2)
 
 
 class Fragments:
@@ -30,37 +30,37 @@ class Fragments:
 
     def __init__(self, method: str) -> None:
         self._method = method
-        self._held: dict[bytes, tuple[str, bytes]] = {}
+        self._pending: dict[bytes, tuple[str, bytes]] = {}
 
-    def first(self, session: PeerSession, message: bytes) -> bytes:
+    def split(self, session: PeerSession, message: bytes) -> bytes:
         """Return *message* if it fits a frame, else its first fragment, retaining the rest."""
-        most = room(session)
-        if len(message) <= most:
+        limit = max_fragment_bytes(session)
+        if len(message) <= limit:
             return message
         id = secrets.token_bytes(8)
-        self._held[id] = (session.node_id, message)
-        while len(self._held) > _HELD:
-            del self._held[next(iter(self._held))]
-        return _MARK + id + len(message).to_bytes(8) + message[: most - _HEAD]
+        self._pending[id] = (session.node_id, message)
+        while len(self._pending) > _MAX_PENDING_MESSAGES:
+            del self._pending[next(iter(self._pending))]
+        return _FRAGMENT_MARKER + id + len(message).to_bytes(8) + message[: limit - _HEADER_BYTES]
 
-    async def tell_rest(self, session: PeerSession, request: bytes) -> bytes:
+    async def serve_fragment(self, session: PeerSession, request: bytes) -> bytes:
         """Return the requested fragment; empty if the message is gone or is for another node."""
         id, start = request[:8], int.from_bytes(request[8:16])
-        owner, message = self._held.get(id, ("", b""))
+        owner, message = self._pending.get(id, ("", b""))
         if owner != session.node_id:
             return b""
-        found = message[start : start + room(session)]
+        found = message[start : start + max_fragment_bytes(session)]
         if start + len(found) >= len(message):
-            del self._held[id]
+            del self._pending[id]
         return found
 
-    async def whole(self, session: PeerSession, message: bytes, within: float) -> bytes:
+    async def reassemble(self, session: PeerSession, message: bytes, within: float) -> bytes:
         """Fetch the remaining fragments of *message* from the peer. Raises NetworkError."""
-        if message[:1] != _MARK:
+        if message[:1] != _FRAGMENT_MARKER:
             return message
-        id, length = message[1:9], int.from_bytes(message[9:_HEAD])
-        found = bytearray(message[_HEAD:])
-        while len(found) < min(length, MOST):
+        id, length = message[1:9], int.from_bytes(message[9:_HEADER_BYTES])
+        found = bytearray(message[_HEADER_BYTES:])
+        while len(found) < min(length, MAX_MESSAGE_BYTES):
             more = await session.request(self._method, id + len(found).to_bytes(8), within=within)
             if not more:
                 raise ConnectionLostError("received an incomplete fragmented message")

@@ -14,10 +14,10 @@ from novacron.config.schema import NetworkSettings
 from novacron.errors import NetworkError, NovaCronError, SecurityError
 from novacron.network.authorization import record_rejection
 from novacron.network.errors import NodeIdInUseError, TlsError
-from novacron.network.id_conflicts import Claims
+from novacron.network.id_conflicts import OwnIdConflicts
 from novacron.network.metrics import HANDSHAKE_FAILURES
 from novacron.network.seeds import SelfDialledError
-from novacron.network.session import FLUSH_TIMEOUT, PeerSession, RequestHandler
+from novacron.network.session import FLUSH_TIMEOUT_SECONDS, PeerSession, RequestHandler
 from novacron.network.tcp_tls import TlsDialer, TlsIncoming, TlsStream
 from novacron.protocol.codes import ErrorCode, ViolationError
 from novacron.protocol.events import Failed, RefusedError, SessionTimeoutError
@@ -44,7 +44,7 @@ class Handshakes:
         settings: NetworkSettings,
         local: LocalParty,
         handlers: Mapping[str, RequestHandler],
-        claims: Claims,
+        claims: OwnIdConflicts,
     ) -> None:
         self._security = security
         self._settings = settings
@@ -52,7 +52,7 @@ class Handshakes:
         self._dialer = TlsDialer(security.certificates.client_context)
         self._handlers = handlers
         self._claims = claims
-        self.shut_out = ""
+        self.rejection_reason = ""
         """Why peers reject this node (revoked, or retired CA); cleared by the next session."""
 
     async def accept(self, incoming: TlsIncoming) -> PeerSession | None:
@@ -65,21 +65,21 @@ class Handshakes:
             if stream is None:
                 HANDSHAKE_FAILURES.inc(Role.ACCEPTOR, "handshake_timeout")
                 return None
-            own_issuer = self._security.certificates.issuer()
+            own_issuer = self._security.certificates.issuer_hash()
             session = await self._authenticate(stream, Role.ACCEPTOR, started_at, own_issuer)
             await session.handshake()
         except NovaCronError as exc:
-            reason, said = _reason(exc, session), self.explain(exc)
+            reason, error = _failure_label(exc, session), self.translate_error(exc)
             HANDSHAKE_FAILURES.inc(Role.ACCEPTOR, reason)
             # Only info: anyone who reaches the port can cause these, and a metric counts them.
             logger.info(
                 "handshake with %s failed: %s",
                 incoming.peer_address,
-                said,
+                error,
                 extra={"reason": reason},
             )
             if isinstance(exc, ViolationError) and exc.error_code is ErrorCode.IN_USE:
-                self._claims.note(incoming.peer_host)
+                self._claims.record_conflict(incoming.peer_host)
             await record_rejection(self._security.audit, incoming.peer_address, exc)
         finally:
             if session is None:
@@ -101,7 +101,7 @@ class Handshakes:
         try:
             with trio.move_on_after(settings.connect_timeout + settings.handshake_timeout):
                 # Read first: if the certificate changes meanwhile, the session is just redialled.
-                own_issuer = self._security.certificates.issuer()
+                own_issuer = self._security.certificates.issuer_hash()
                 stream = await self._dialer.dial(host, port)
                 now = trio.current_time()
                 session = await self._authenticate(stream, Role.INITIATOR, now, own_issuer)
@@ -113,7 +113,7 @@ class Handshakes:
                 key="network.connect_timeout",
             )
         except NovaCronError as exc:
-            HANDSHAKE_FAILURES.inc(Role.INITIATOR, _reason(exc, session))
+            HANDSHAKE_FAILURES.inc(Role.INITIATOR, _failure_label(exc, session))
             if (
                 session is not None
                 and session.node_id == self._local.node_id
@@ -122,23 +122,23 @@ class Handshakes:
                 if isinstance(exc, RefusedError) and exc.error_code == ErrorCode.SELF:
                     raise SelfDialledError from exc
                 # This node would have recognised itself, so another node has the same id.
-                self._claims.note(address)
+                self._claims.record_conflict(address)
                 raise NodeIdInUseError(session.node_id, address) from exc
-            if (explained := self.explain(exc)) is not exc:
+            if (explained := self.translate_error(exc)) is not exc:
                 raise explained from exc
             if (
                 session is not None
                 and isinstance(exc, TlsError)
                 and exc.reason == "refused"
-                and self._security.certificates.succeeded_by(session.issuer)
+                and self._security.certificates.is_superseded_by(session.issuer)
             ):
                 # The peer presented a handover from this node's CA to a new one.
                 error = ReplacedAuthorityError(
                     f"cannot connect to {address}",
                     why="the cluster's CA was replaced while this node was offline, so its certificate is no longer accepted",
-                    remedy=self._join_again(),
+                    remedy=self._rejoin_remedy(),
                 )
-                self.shut_out = f"{error.why}; {error.remedy}"
+                self.rejection_reason = f"{error.why}; {error.remedy}"
                 raise error from exc
             raise
         finally:
@@ -154,10 +154,10 @@ class Handshakes:
                 self._security.certificates.identify, stream.peer_certificate, stream.peer_chain
             )
         except BaseException as exc:
-            if isinstance(exc, PeerRejectedError) and exc.told:
+            if isinstance(exc, PeerRejectedError) and exc.peer_message:
                 # Give the reason only to a peer that has proven to be the revoked node.
-                with trio.move_on_after(FLUSH_TIMEOUT), contextlib.suppress(NetworkError):
-                    await stream.send_all(encode(Error(ErrorCode.REVOKED, exc.told)))
+                with trio.move_on_after(FLUSH_TIMEOUT_SECONDS), contextlib.suppress(NetworkError):
+                    await stream.send_all(encode(Error(ErrorCode.REVOKED, exc.peer_message)))
             await stream.aclose()
             raise
         return PeerSession(
@@ -172,25 +172,25 @@ class Handshakes:
             own_issuer=own_issuer,
         )
 
-    def explain(self, error: NovaCronError) -> NovaCronError:
+    def translate_error(self, error: NovaCronError) -> NovaCronError:
         """Convert a peer's "revoked" rejection to a RevokedError; return others unchanged."""
         if not isinstance(error, RefusedError) or error.error_code != ErrorCode.REVOKED:
             return error
         revoked = RevokedError(
             "the cluster has revoked this node",
             why=f"its certificate {error.why}",
-            remedy=f"to bring this node back, {self._join_again()}",
+            remedy=f"to bring this node back, {self._rejoin_remedy()}",
         )
-        self.shut_out = f"{revoked.why}; {revoked.remedy}"
+        self.rejection_reason = f"{revoked.why}; {revoked.remedy}"
         return revoked
 
-    def _join_again(self) -> str:
-        from novacron.security.pki.joined_material import JOIN_AGAIN  # keeps it out of the boot
+    def _rejoin_remedy(self) -> str:
+        from novacron.security.pki.joined_material import REJOIN_REMEDY  # keeps it out of the boot
 
-        return JOIN_AGAIN.format(node_id=self._local.node_id)
+        return REJOIN_REMEDY.format(node_id=self._local.node_id)
 
 
-def _reason(exc: NovaCronError, session: PeerSession | None) -> str:
+def _failure_label(exc: NovaCronError, session: PeerSession | None) -> str:
     if isinstance(exc, TlsError):
         return exc.reason
     if isinstance(exc, SecurityError):

@@ -23,16 +23,16 @@ logger = logging.getLogger("novacron.network")
 IN_USE: Final = "peers.in_use"
 """Tells a node that its id is in use elsewhere: a map with ``address``."""
 
-ANSWER_WITHIN: Final = 5.0
-TELL_EVERY: Final = 60.0
+PING_TIMEOUT_SECONDS: Final = 5.0
+RECHECK_INTERVAL_SECONDS: Final = 60.0
 """Both nodes are notified at each check of an ongoing conflict."""
-BELIEVED_FOR: Final = 150.0
+REPORT_TTL_SECONDS: Final = 150.0
 """Covers two rechecks, or two seed redials, with a margin."""
-MAX_ADDRESS: Final = 300
+MAX_ADDRESS_CHARS: Final = 300
 MAX_CLAIMS: Final = 8
 
 
-class Disputes:
+class IdConflictMonitor:
     """Monitors the node ids that more than one process in *registry* uses."""
 
     def __init__(self, registry: SessionRegistry, nursery: trio.Nursery) -> None:
@@ -40,85 +40,85 @@ class Disputes:
         self._nursery = nursery
         self._watched: set[str] = set()
 
-    def look(self, node_id: str) -> None:
+    def check_node(self, node_id: str) -> None:
         """Start monitoring *node_id* in the background if several processes use it."""
-        if node_id not in self._watched and len(self._registry.holders(node_id)) > 1:
+        if node_id not in self._watched and len(self._registry.sessions_with(node_id)) > 1:
             self._watched.add(node_id)
             self._nursery.start_soon(self._watch, node_id)
 
     async def _watch(self, node_id: str) -> None:
         registry = self._registry
         try:
-            while len(holders := registry.holders(node_id)) > 1:
+            while len(holders := registry.sessions_with(node_id)) > 1:
                 async with trio.open_nursery() as nursery:
                     for session in holders:
-                        nursery.start_soon(_drop_if_gone, session)
+                        nursery.start_soon(_abort_if_dead, session)
                 if any(session.outcome is not None for session in holders):
-                    await _all_removed(registry, holders)
+                    await _wait_until_removed(registry, holders)
                     continue
-                if node_id not in registry.disputed:
-                    registry.disputed.add(node_id)
+                if node_id not in registry.duplicate_ids:
+                    registry.duplicate_ids.add(node_id)
                     registry.wake()
                     logger.error(
                         "duplicate node id %s at %s; sending nothing to either: stop the copy, or run `novacron identity new` on it",
                         node_id,
-                        registry.places(node_id),
+                        registry.format_addresses(node_id),
                         extra={"peer": node_id},
                     )
                 for session in holders:
-                    others = [each.reached_at for each in holders if each is not session]
-                    self._nursery.start_soon(_tell, session, " and at ".join(others))
-                with trio.move_on_after(TELL_EVERY):
-                    while registry.holders(node_id) == holders:
+                    others = [each.best_address for each in holders if each is not session]
+                    self._nursery.start_soon(_notify_id_conflict, session, " and at ".join(others))
+                with trio.move_on_after(RECHECK_INTERVAL_SECONDS):
+                    while registry.sessions_with(node_id) == holders:
                         await registry.wait_changed()
         finally:
             self._watched.discard(node_id)
             registry.wake()
-            if node_id in registry.disputed:
-                registry.disputed.remove(node_id)
+            if node_id in registry.duplicate_ids:
+                registry.duplicate_ids.remove(node_id)
                 logger.info("node id %s is no longer duplicated", node_id, extra={"peer": node_id})
 
 
-async def _drop_if_gone(session: PeerSession) -> None:
-    if not await session.lives(ANSWER_WITHIN):
+async def _abort_if_dead(session: PeerSession) -> None:
+    if not await session.ping(PING_TIMEOUT_SECONDS):
         session.abort()
 
 
-async def _all_removed(registry: SessionRegistry, holders: list[PeerSession]) -> None:
+async def _wait_until_removed(registry: SessionRegistry, holders: list[PeerSession]) -> None:
     """Wait until the ended sessions among *holders* have left the registry."""
     while any(session.outcome is not None and session in registry.all() for session in holders):
         await registry.wait_changed()
 
 
-async def _tell(session: PeerSession, address: str) -> None:
+async def _notify_id_conflict(session: PeerSession, address: str) -> None:
     try:
-        body = encode_payload({"address": address[:MAX_ADDRESS]})
-        await session.request(IN_USE, body, within=ANSWER_WITHIN)
+        body = encode_payload({"address": address[:MAX_ADDRESS_CHARS]})
+        await session.request(IN_USE, body, within=PING_TIMEOUT_SECONDS)
     except NetworkError as exc:
         # An older release does not know this request; the conflict is logged here anyway.
         logger.debug("cannot notify a node of its duplicate id: %s", exc)
 
 
-class Claims:
+class OwnIdConflicts:
     """The other addresses at which this node's own id was recently seen."""
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
         self._until: dict[str, float] = {}
 
-    def note(self, address: str) -> None:
+    def record_conflict(self, address: str) -> None:
         if not self.addresses():
-            logger.error("%s", self.sentence(address), extra={"address": address})
+            logger.error("%s", self.describe_conflict(address), extra={"address": address})
         if address in self._until or len(self._until) < MAX_CLAIMS:
-            self._until[address] = trio.current_time() + BELIEVED_FOR
+            self._until[address] = trio.current_time() + REPORT_TTL_SECONDS
 
-    async def hear(self, session: PeerSession, body: bytes) -> bytes:
+    async def handle_conflict_report(self, session: PeerSession, body: bytes) -> bytes:
         """Handle ``peers.in_use``: record where this node's id is also in use."""
         fields = decode_payload(body)
         address = fields.get("address") if isinstance(fields, dict) else None
-        if not isinstance(address, str) or not 0 < len(address) <= MAX_ADDRESS:
+        if not isinstance(address, str) or not 0 < len(address) <= MAX_ADDRESS_CHARS:
             raise ViolationError(ErrorCode.MESSAGE, "the id conflict report has no valid address")
-        self.note(address)
+        self.record_conflict(address)
         return b""
 
     def addresses(self) -> list[str]:
@@ -126,6 +126,6 @@ class Claims:
         self._until = {address: until for address, until in self._until.items() if now < until}
         return list(self._until)
 
-    def sentence(self, *addresses: str) -> str:
+    def describe_conflict(self, *addresses: str) -> str:
         places = " and at ".join(addresses)
         return f"node id {self._node_id} is also in use at {places}, so peers send nothing to either node; stop the copy, or to keep it, run `novacron identity new` there and start it again"

@@ -13,18 +13,18 @@ from typing import Any, Final
 
 import trio
 
-from novacron.address import dialable, join_address, split_address
+from novacron.address import connectable_host, join_address, split_address
 from novacron.network.errors import AcceptAbortedError, AcceptExhaustedError
 from novacron.network.metrics import CONNECTIONS, PAUSES, REFUSED
 from novacron.network.tcp_tls import TlsIncoming, TlsListener
 
 logger = logging.getLogger("novacron.network")
 
-EXHAUSTED_PAUSE: Final = 0.25
+EXHAUSTED_PAUSE_SECONDS: Final = 0.25
 """Descriptors are freed when sessions end, which a tight retry loop would starve."""
-ABORTED_PAUSE: Final = 0.01
+ABORTED_PAUSE_SECONDS: Final = 0.01
 """Keeps a persistent error from burning a CPU."""
-REPEAT_LOG: Final = 60.0
+LOG_INTERVAL_SECONDS: Final = 60.0
 
 Handler = Callable[[TlsIncoming], Awaitable[None]]
 
@@ -44,7 +44,7 @@ class AcceptLoop:
         self.accepted = 0
         self._handle = handle
         self._max_per_host = max_per_host
-        self._places = trio.Semaphore(max_connections, max_value=max_connections)
+        self._slots = trio.Semaphore(max_connections, max_value=max_connections)
         self._max_connections = max_connections
         self._hosts: dict[str, int] = {}
         self._last_logged = float("-inf")
@@ -74,7 +74,7 @@ class AcceptLoop:
         The loop recognises it by address, so it costs no handshake and is not counted as a failure.
         """
         host, port = split_address(self.listener.address)
-        host, source = dialable(host), ""
+        host, source = connectable_host(host), ""
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         accepted = trio.Event()
         with trio.socket.socket(family) as connection, trio.move_on_after(within):
@@ -105,19 +105,19 @@ class AcceptLoop:
         task_status.started()
         try:
             while True:
-                if self._places.value == 0:
+                if self._slots.value == 0:
                     PAUSES.inc("max_connections")
-                    self._complain(
+                    self._warn_rate_limited(
                         "peer connection limit reached; new connections wait until one closes",
                         {"key": "network.max_connections", "limit": self._max_connections},
                     )
-                await self._places.acquire()
+                await self._slots.acquire()
                 try:
                     incoming = await self._accept()
                 except trio.ClosedResourceError:
                     return
                 if not self._admit(incoming):
-                    self._places.release()
+                    self._slots.release()
                     continue
                 handlers.start_soon(self._serve, incoming)
         finally:
@@ -130,10 +130,10 @@ class AcceptLoop:
                 return await self.listener.accept()
             except AcceptExhaustedError as exc:
                 PAUSES.inc("exhausted")
-                self._complain(str(exc), {"key": exc.key})
-                await trio.sleep(EXHAUSTED_PAUSE)
+                self._warn_rate_limited(str(exc), {"key": exc.key})
+                await trio.sleep(EXHAUSTED_PAUSE_SECONDS)
             except AcceptAbortedError:
-                await trio.sleep(ABORTED_PAUSE)
+                await trio.sleep(ABORTED_PAUSE_SECONDS)
 
     def _admit(self, incoming: TlsIncoming) -> bool:
         probe = self._probes.pop(incoming.peer_address, None)
@@ -146,7 +146,7 @@ class AcceptLoop:
         if count >= self._max_per_host:
             REFUSED.inc("per_address")
             incoming.close()
-            self._complain(
+            self._warn_rate_limited(
                 f"refused a connection: {host} already has {count} connections",
                 {"key": "network.max_connections_per_peer", "limit": self._max_per_host},
             )
@@ -169,10 +169,10 @@ class AcceptLoop:
             else:
                 del self._hosts[host]
             CONNECTIONS.set(self.connections)
-            self._places.release()
+            self._slots.release()
 
-    def _complain(self, message: str, fields: dict[str, Any]) -> None:
+    def _warn_rate_limited(self, message: str, fields: dict[str, Any]) -> None:
         now = trio.current_time()
-        if now - self._last_logged >= REPEAT_LOG:
+        if now - self._last_logged >= LOG_INTERVAL_SECONDS:
             self._last_logged = now
             logger.warning(message, extra=fields)

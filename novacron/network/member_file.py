@@ -12,11 +12,11 @@ from typing import Any, Final
 import trio
 
 from novacron.durable import write_durably
-from novacron.network.members import MAX_SINCE, Members, is_member_row
+from novacron.network.members import MAX_INCARNATION, Members, is_member_row
 
 logger = logging.getLogger("novacron.network")
 
-FORMAT: Final = 1
+FORMAT_VERSION: Final = 1
 SAVE_INTERVAL_SECONDS: Final = 1.0
 """The minimum between writes, since a starting cluster has many changes at once."""
 
@@ -44,13 +44,13 @@ class MemberFile:
                 return
             since, rows = int(stored["since"]), stored["members"]
             age_seconds = max(0, int(time.time() - stored["saved_at"]))
-            if not all(map(is_member_row, rows)) or not 0 <= since <= MAX_SINCE:
+            if not all(map(is_member_row, rows)) or not 0 <= since <= MAX_INCARNATION:
                 raise ValueError("invalid member entry")
         except (OSError, ValueError, KeyError, TypeError, OverflowError) as exc:
             logger.warning("cannot read the cluster's members from %s: %r", self._path, exc)
             return
         # After a power cut the clock may be behind, and the peers would prefer the last run's address.
-        self._members.supersede(since)
+        self._members.bump_incarnation(since)
         for row in rows:
             self._members.merge_row(row | {"seen_seconds": row["seen_seconds"] + age_seconds})
 
@@ -84,7 +84,7 @@ class MemberFile:
             if version == self._saved_version:
                 return
             stored: dict[str, Any] = {
-                "format": FORMAT,
+                "format": FORMAT_VERSION,
                 "cluster": self._cluster_hashes()[0],
                 "saved_at": int(time.time()),
                 "since": self._members.own.since,

@@ -30,20 +30,20 @@ logger = logging.getLogger("novacron.network")
 MEMBERS: Final = "peers.members"
 """Exchanges member lists (push/pull): a map with ``members``, the sender first."""
 
-GATHER: Final = 0.2
+GOSSIP_DELAY_SECONDS: Final = 0.2
 """Batches changes, of which a starting cluster has many at once."""
-TELL_EVERY: Final = 60.0
-AT_ONCE: Final = 8
+PUSH_PULL_INTERVAL_SECONDS: Final = 60.0
+MAX_CONCURRENT_EXCHANGES: Final = 8
 """Each exchange may hold the full member list."""
-REMINDED: Final = 8
+PUSH_PULL_PEERS: Final = 8
 """Random peers that get the full list at each interval."""
 EXPIRED_SECONDS: Final = 7 * 86400 + 1
 """The age reported for a removed node, so that releases without tombstones expire it."""
-IN_USE_FOR: Final = 2.5 * TELL_EVERY
-MOST_MEMBERS: Final = 1024
-MAX_TEXT: Final = 300
-MAX_SINCE: Final = (1 << 53) - 1
-ANSWER_WITHIN: Final = 15.0
+ID_CONFLICT_TTL_SECONDS: Final = 2.5 * PUSH_PULL_INTERVAL_SECONDS
+MAX_MEMBERS: Final = 1024
+MAX_TEXT_CHARS: Final = 300
+MAX_INCARNATION: Final = (1 << 53) - 1
+REQUEST_TIMEOUT_SECONDS: Final = 15.0
 
 
 class Member(Record):
@@ -78,57 +78,59 @@ class Members:
         """Increases with every change to the member list."""
         self._changed: dict[str, int] = {}
         """The version at which each member last changed."""
-        self._told: dict[PeerSession, int] = {}
+        self._sent_version: dict[PeerSession, int] = {}
         """Peers get only later changes, or a thousand nodes would send a million rows per change.
         """
-        self._asked: set[PeerSession] = set()
-        self._turns = trio.CapacityLimiter(AT_ONCE)
+        self._in_flight: set[PeerSession] = set()
+        self._limiter = trio.CapacityLimiter(MAX_CONCURRENT_EXCHANGES)
 
     async def run(self) -> None:
         """Exchange with each new peer, with all peers after a change, and with a few periodically."""
         disputed: frozenset[str] = frozenset()
         async with trio.open_nursery() as nursery:
             while True:
-                self._refresh()
+                self._add_connected_nodes()
                 self._remove_replaced()
                 while self._removals_to_probe:
                     nursery.start_soon(self._remove_if_dead, *self._removals_to_probe.popitem()[1])
-                now_disputed = frozenset(self._registry.disputed)
+                now_disputed = frozenset(self._registry.duplicate_ids)
                 for node_id in disputed ^ now_disputed:
-                    self._change(node_id)
+                    self._mark_changed(node_id)
                 disputed = now_disputed
                 version, present = self.version, set(self._registry)
-                self._told = {peer: told for peer, told in self._told.items() if peer in present}
-                for session in present - self._asked:
-                    if self._told.get(session, -1) < version:
+                self._sent_version = {
+                    peer: sent for peer, sent in self._sent_version.items() if peer in present
+                }
+                for session in present - self._in_flight:
+                    if self._sent_version.get(session, -1) < version:
                         nursery.start_soon(self._exchange, session)
                 # Sleep after the exchange, so that a new peer is updated at once.
-                await trio.sleep(GATHER)
-                with trio.move_on_after(TELL_EVERY) as waiting:
+                await trio.sleep(GOSSIP_DELAY_SECONDS)
+                with trio.move_on_after(PUSH_PULL_INTERVAL_SECONDS) as waiting:
                     unchanged = self.version == version and present == set(self._registry)
                     if unchanged and not self._removals_to_probe:
                         await self._registry.wait_changed()
                 if waiting.cancelled_caught:
                     for session in random.sample(
-                        sorted(present, key=id), min(REMINDED, len(present))
+                        sorted(present, key=id), min(PUSH_PULL_PEERS, len(present))
                     ):
-                        self._told.pop(session, None)
+                        self._sent_version.pop(session, None)
                     # Repeated, or the peers would let the conflict expire.
                     for node_id in disputed:
-                        self._change(node_id)
+                        self._mark_changed(node_id)
 
-    async def hear(self, session: PeerSession, body: bytes) -> bytes:
+    async def handle_gossip(self, session: PeerSession, body: bytes) -> bytes:
         """Handle ``peers.members``: merge the peer's list and return local changes."""
-        self._take(session, body)
-        return self._news_for(session)
+        self._merge_message(session, body)
+        return self._encode_changes_for(session)
 
-    def find(self, name: str) -> list[str]:
+    def ids_by_name(self, name: str) -> list[str]:
         """Return the ids of the nodes named *name*, possibly including this one."""
-        wanted = name.lower()
+        lowered = name.lower()
         everyone = (self.own, *self.all())
-        return [each.node_id for each in everyone if each.name.lower() == wanted]
+        return [each.node_id for each in everyone if each.name.lower() == lowered]
 
-    def check(self, node_id: str) -> None:
+    def check_id_unique(self, node_id: str) -> None:
         """Raise NodeIdInUseError if a peer recently saw two nodes with this id."""
         places, until = self._in_use.get(node_id, ("", 0.0))
         if places and trio.current_time() < until:
@@ -146,7 +148,7 @@ class Members:
         return member.address if member is not None else ""
 
     def all(self) -> list[Member]:
-        self._refresh()
+        self._add_connected_nodes()
         return list(self._known.values())
 
     @property
@@ -159,25 +161,25 @@ class Members:
         while self.version == version:
             await self._registry.wait_changed()
 
-    def supersede(self, since: int) -> None:
+    def bump_incarnation(self, since: int) -> None:
         """Raise this node's incarnation above *since*, to override entries stored elsewhere."""
         if self.own.since <= since:
-            self.own = self.own._replace(since=min(since + 1, MAX_SINCE))
+            self.own = self.own._replace(since=min(since + 1, MAX_INCARNATION))
             self.version += 1
             self._registry.wake()
 
-    def learn(self, member: Member, *, removed: bool, by_operator: bool) -> None:
+    def merge_record(self, member: Member, *, removed: bool, by_operator: bool) -> None:
         """Merge a member from the cluster state; a removal applies unless the node is alive."""
         if removed:
-            self._tombstone(member, by_operator)
+            self._mark_removed(member, by_operator)
         else:
             self._merge(member)
 
-    def _refresh(self) -> None:
+    def _add_connected_nodes(self) -> None:
         now = trio.current_time()
-        for session in self._registry.everyone():
+        for session in self._registry.all_peers():
             if session.outcome is None:
-                self._merge(_met(session))
+                self._merge(_member_from_session(session))
                 if session.node_id in self._known:
                     self._seen_at[session.node_id] = now
 
@@ -186,7 +188,7 @@ class Members:
         if has_session(self._registry, node_id):
             return False
         if member := self._known.get(node_id) or self._removed.get(node_id):
-            self._tombstone(member, by_operator=True)
+            self._mark_removed(member, by_operator=True)
         return True
 
     async def push(self) -> None:
@@ -216,13 +218,13 @@ class Members:
                     new.node_id,
                     old.node_id,
                 )
-                self._tombstone(old, by_operator=False)
+                self._mark_removed(old, by_operator=False)
 
     async def _remove_if_dead(self, member: Member, by_operator: bool) -> None:
         if not await is_alive(self._registry, member.node_id):
-            self._tombstone(member, by_operator)
+            self._mark_removed(member, by_operator)
 
-    def _tombstone(self, member: Member, by_operator: bool) -> None:
+    def _mark_removed(self, member: Member, by_operator: bool) -> None:
         """Replace *member* with a tombstone, unless it is alive or has restarted since."""
         node_id = member.node_id
         known, removed = self._known.get(node_id), self._removed.get(node_id)
@@ -242,68 +244,73 @@ class Members:
         self._known.pop(node_id, None)
         self._seen_at.pop(node_id, None)
         self._in_use.pop(node_id, None)
-        if len(self._removed) > MOST_MEMBERS:
+        if len(self._removed) > MAX_MEMBERS:
             oldest = next(iter(self._removed))
             del self._removed[oldest], self._changed[oldest]
             self.removed_by_operator.discard(oldest)
-        self._change(node_id)
+        self._mark_changed(node_id)
 
     def seen_seconds(self, node_id: str) -> float:
         """Return the seconds since any node last had a session with *node_id*."""
         return trio.current_time() - self._seen_at[node_id]
 
     async def _exchange(self, session: PeerSession) -> None:
-        self._asked.add(session)
+        self._in_flight.add(session)
         try:
-            async with self._turns:
-                news = self._news_for(session)
-                self._take(session, await session.request(MEMBERS, news, within=ANSWER_WITHIN))
+            async with self._limiter:
+                changes = self._encode_changes_for(session)
+                self._merge_message(
+                    session, await session.request(MEMBERS, changes, within=REQUEST_TIMEOUT_SECONDS)
+                )
         except NetworkError as exc:
             # The peer is stopping or runs an older release; its session still makes it a member.
             logger.debug("cannot get the member list from node %s: %s", session.node_id, exc)
         except trio.Cancelled:
-            self._told.pop(session, None)
+            self._sent_version.pop(session, None)
             raise
         finally:
-            self._asked.discard(session)
+            self._in_flight.discard(session)
 
-    def _news_for(self, session: PeerSession) -> bytes:
+    def _encode_changes_for(self, session: PeerSession) -> bytes:
         """Encode this node's entry and the members that changed since the peer's last update."""
-        known = self._told.get(session, -1)
-        self._told[session] = self.version
+        known = self._sent_version.get(session, -1)
+        self._sent_version[session] = self.version
         changed = [
             node_id
             for node_id, version in self._changed.items()
             if version > known and node_id != session.node_id
         ]
-        rows = [{**self.own._asdict(), "seen_seconds": 0}, *map(self._row, changed)]
-        return encode_payload({"members": rows[:MOST_MEMBERS]})
+        rows = [{**self.own._asdict(), "seen_seconds": 0}, *map(self._encode_row, changed)]
+        return encode_payload({"members": rows[:MAX_MEMBERS]})
 
     def rows(self) -> list[dict[str, Any]]:
         """Serialise all other members and tombstones, for :meth:`merge_row`."""
-        return [self._row(node_id) for node_id in self._changed]
+        return [self._encode_row(node_id) for node_id in self._changed]
 
-    def _row(self, node_id: str) -> dict[str, Any]:
+    def _encode_row(self, node_id: str) -> dict[str, Any]:
         if (gone := self._removed.get(node_id)) is not None:
             marks = {"removed": True, "by_operator": node_id in self.removed_by_operator}
             return {**gone._asdict(), "seen_seconds": EXPIRED_SECONDS, **marks}
         here = self._registry.find(node_id) is not None
-        seen = 0 if here else min(int(self.seen_seconds(node_id)), MAX_SINCE)
+        seen = 0 if here else min(int(self.seen_seconds(node_id)), MAX_INCARNATION)
         row = {**self._known[node_id]._asdict(), "seen_seconds": seen}
-        if node_id in self._registry.disputed:
-            row["in_use"] = self._registry.places(node_id)
+        if node_id in self._registry.duplicate_ids:
+            row["in_use"] = self._registry.format_addresses(node_id)
         return row
 
-    def _take(self, session: PeerSession, body: bytes) -> None:
+    def _merge_message(self, session: PeerSession, body: bytes) -> None:
         now = trio.current_time()
-        for row in _rows(body):
+        for row in _decode_rows(body):
             first_hand = row["node_id"] == session.node_id
             if first_hand:
-                row["address"] = _reachable(row["address"], session)
+                row["address"] = _complete_address(row["address"], session)
             self.merge_row(row, first_hand=first_hand)
             places = row.get("in_use")
             if isinstance(places, str) and places and row["node_id"] in self._known:
-                self._in_use[row["node_id"]] = (places[:MAX_TEXT], now + IN_USE_FOR)
+                self._in_use[row["node_id"]] = (
+                    places[:MAX_TEXT_CHARS],
+                    now + ID_CONFLICT_TTL_SECONDS,
+                )
 
     def merge_row(self, row: Mapping[str, Any], *, first_hand: bool = False) -> None:
         """Merge a validated member row; *first_hand* means that it came from that member."""
@@ -312,7 +319,7 @@ class Members:
         if member.node_id == self.own.node_id:
             return
         if row.get("removed") is True:
-            self._tombstone(member, row.get("by_operator") is True)
+            self._mark_removed(member, row.get("by_operator") is True)
             return
         self._merge(member, first_hand=first_hand)
         if member.node_id in self._known:
@@ -329,12 +336,12 @@ class Members:
         if (gone := self._removed.get(member.node_id)) is not None:
             if member.since <= gone.since and not has_session(self._registry, member.node_id):
                 return
-            if len(self._known) >= MOST_MEMBERS:
+            if len(self._known) >= MAX_MEMBERS:
                 return
             del self._removed[member.node_id]
             self.removed_by_operator.discard(member.node_id)
         if known is None:
-            if len(self._known) >= MOST_MEMBERS:
+            if len(self._known) >= MAX_MEMBERS:
                 return
             # It was alive at its start; the caller may know of a later time.
             self._seen_at[member.node_id] = trio.current_time() - max(0, time.time() - member.since)
@@ -350,9 +357,9 @@ class Members:
             member = member._replace(address=known.address)
         if member != known:
             self._known[member.node_id] = member
-            self._change(member.node_id)
+            self._mark_changed(member.node_id)
 
-    def _change(self, node_id: str) -> None:
+    def _mark_changed(self, node_id: str) -> None:
         if node_id in self._known or node_id in self._removed:
             self.version += 1
             self._changed[node_id] = self.version
@@ -361,26 +368,26 @@ class Members:
 
 def own_member(node_id: str, name: str, advertised: str, port: int) -> Member:
     """Build this node's member entry; on a wildcard address it has only the port."""
-    return Member(node_id, name[:MAX_TEXT], advertised or f":{port}", int(time.time()))
+    return Member(node_id, name[:MAX_TEXT_CHARS], advertised or f":{port}", int(time.time()))
 
 
-def _met(session: PeerSession) -> Member:
-    said = session.peer.address if session.peer is not None else ""
-    return Member(session.node_id, "", said, 0)
+def _member_from_session(session: PeerSession) -> Member:
+    advertised = session.peer.address if session.peer is not None else ""
+    return Member(session.node_id, "", advertised, 0)
 
 
-def _reachable(address: str, session: PeerSession) -> str:
+def _complete_address(address: str, session: PeerSession) -> str:
     if not address.startswith(":"):
         return address
     whole = join_address(host_of(session.stream.peer_address), None) + address
     return whole if is_address(whole) else ""
 
 
-def _rows(body: bytes) -> list[dict[str, Any]]:
+def _decode_rows(body: bytes) -> list[dict[str, Any]]:
     """Decode and validate a peer's member list. Raises ViolationError."""
     fields = decode_payload(body)
     rows = fields.get("members") if isinstance(fields, dict) else None
-    if not isinstance(rows, list) or len(rows) > MOST_MEMBERS or not all(map(is_member_row, rows)):
+    if not isinstance(rows, list) or len(rows) > MAX_MEMBERS or not all(map(is_member_row, rows)):
         raise ViolationError(ErrorCode.MESSAGE, "the peer sent an invalid member list")
     return rows
 
@@ -389,11 +396,11 @@ def is_member_row(row: object) -> bool:
     return (
         isinstance(row, dict)
         and all(
-            isinstance(row.get(key), str) and len(row[key]) <= MAX_TEXT
+            isinstance(row.get(key), str) and len(row[key]) <= MAX_TEXT_CHARS
             for key in ("node_id", "name", "address")
         )
         and all(
-            type(row.get(key)) is int and 0 <= row[key] <= MAX_SINCE
+            type(row.get(key)) is int and 0 <= row[key] <= MAX_INCARNATION
             for key in ("since", "seen_seconds")
         )
     )

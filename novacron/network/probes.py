@@ -18,28 +18,28 @@ logger = logging.getLogger("novacron.network")
 PROBE: Final = "peers.probe"
 """An indirect probe: the request has ``node_id``, the response ``alive``."""
 PING_TIMEOUT_SECONDS: Final = 5.0
-ANSWER_TIMEOUT_SECONDS: Final = PING_TIMEOUT_SECONDS + 3.0
+RESPONSE_TIMEOUT_SECONDS: Final = PING_TIMEOUT_SECONDS + 3.0
 
 
 async def is_alive(registry: SessionRegistry, node_id: str) -> bool:
     """Return whether a node responds to a ping, closing the sessions on which it does not."""
 
     async def ping(session: PeerSession) -> None:
-        if not await session.lives(PING_TIMEOUT_SECONDS):
+        if not await session.ping(PING_TIMEOUT_SECONDS):
             session.abort()
 
     async with trio.open_nursery() as nursery:
-        for session in registry.holders(node_id):
+        for session in registry.sessions_with(node_id):
             nursery.start_soon(ping, session)
     return has_session(registry, node_id)
 
 
 def has_session(registry: SessionRegistry, node_id: str) -> bool:
     """Return whether the node has a session that has not ended."""
-    return any(session.outcome is None for session in registry.holders(node_id))
+    return any(session.outcome is None for session in registry.sessions_with(node_id))
 
 
-async def answer_probe(registry: SessionRegistry, session: PeerSession, body: bytes) -> bytes:
+async def handle_probe(registry: SessionRegistry, session: PeerSession, body: bytes) -> bytes:
     """Handle ``peers.probe``: ping a third node for the peer. Raises ViolationError."""
     fields = decode_payload(body)
     node_id = fields.get("node_id") if isinstance(fields, dict) else None
@@ -48,27 +48,27 @@ async def answer_probe(registry: SessionRegistry, session: PeerSession, body: by
     return encode_payload({"alive": await is_alive(registry, node_id)})
 
 
-async def witnesses(registry: SessionRegistry, own_id: str, node_id: str) -> list[str]:
+async def find_witnesses(registry: SessionRegistry, own_id: str, node_id: str) -> list[str]:
     """Return the ids of the nodes, among this one and its peers, that can ping *node_id*."""
     found = []
 
-    async def ask(session: PeerSession) -> None:
+    async def probe_through(session: PeerSession) -> None:
         body = encode_payload({"node_id": node_id})
         try:
-            answer = decode_payload(
-                await session.request(PROBE, body, within=ANSWER_TIMEOUT_SECONDS)
+            response = decode_payload(
+                await session.request(PROBE, body, within=RESPONSE_TIMEOUT_SECONDS)
             )
         except NetworkError as exc:
             # The peer is down too, or runs an older release.
             logger.debug("node %s cannot probe node %s: %s", session.node_id, node_id, exc)
             return
-        if isinstance(answer, dict) and answer.get("alive") is True:
+        if isinstance(response, dict) and response.get("alive") is True:
             found.append(session.node_id)
 
     async with trio.open_nursery() as nursery:
         for session in registry:
             if session.node_id != node_id:
-                nursery.start_soon(ask, session)
+                nursery.start_soon(probe_through, session)
         if await is_alive(registry, node_id):
             found.append(own_id)
     return found

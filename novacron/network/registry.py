@@ -33,7 +33,7 @@ class SessionRegistry:
     def __init__(self) -> None:
         self._by_node: dict[str, dict[str, PeerSession]] = {}
         """By node id and boot id."""
-        self.disputed: set[str] = set()
+        self.duplicate_ids: set[str] = set()
         """Ids that several nodes are known to use. Call :meth:`wake` after a change."""
         self._all: set[PeerSession] = set()
         self._changed = trio.lowlevel.ParkingLot()
@@ -51,29 +51,29 @@ class SessionRegistry:
 
     def find(self, node_id: str) -> PeerSession | None:
         """Return the session with a node, or None if several processes may use its id."""
-        holders = self.holders(node_id)
+        holders = self.sessions_with(node_id)
         return holders[0] if len(holders) == 1 else None
 
-    def holders(self, node_id: str) -> list[PeerSession]:
+    def sessions_with(self, node_id: str) -> list[PeerSession]:
         """Return one session for each process known to use *node_id*."""
         sessions = list(self._by_node.get(node_id, {}).values())
-        going_on = [each for each in sessions if each.machine.state is State.OPEN]
-        return going_on or sessions[-1:]
+        open_sessions = [each for each in sessions if each.protocol.state is State.OPEN]
+        return open_sessions or sessions[-1:]
 
-    def everyone(self) -> list[PeerSession]:
+    def all_peers(self) -> list[PeerSession]:
         """Return one session per peer process, including those with duplicate ids."""
-        return [session for node_id in self._by_node for session in self.holders(node_id)]
+        return [session for node_id in self._by_node for session in self.sessions_with(node_id)]
 
-    async def check(self, node_id: str) -> None:
+    async def wait_id_unique(self, node_id: str) -> None:
         """Wait until at most one process uses *node_id*, or raise NodeIdInUseError."""
-        while len(self.holders(node_id)) > 1:
-            if node_id in self.disputed:
-                raise NodeIdInUseError(node_id, self.places(node_id))
+        while len(self.sessions_with(node_id)) > 1:
+            if node_id in self.duplicate_ids:
+                raise NodeIdInUseError(node_id, self.format_addresses(node_id))
             await self._changed.park()
 
-    def places(self, node_id: str) -> str:
+    def format_addresses(self, node_id: str) -> str:
         """Format the addresses of the nodes that use *node_id*, for a message."""
-        return " and at ".join(session.reached_at for session in self.holders(node_id))
+        return " and at ".join(session.best_address for session in self.sessions_with(node_id))
 
     def wake(self) -> None:
         """Wake the tasks that wait for a change."""

@@ -94,26 +94,26 @@ class Seed:
                 logger.info("skipping seed %s, which is this node", self.name)
                 return
             except NovaCronError as exc:
-                self._failed(exc)
+                self._record_failure(exc)
             else:
                 self.last_error = None
                 self.node_id = session.node_id
-                self._connected(session)
+                self._mark_connected(session)
                 await session.ended.wait()
-                if session.node_id in self._registry.disputed:
+                if session.node_id in self._registry.duplicate_ids:
                     # The other node with that id is not the one at this address.
                     self.node_id = None
                 # A duplicate session ends at once, while the other one continues.
             await self._wait_while_connected()
-            await self._sleep()
+            await self._wait_backoff()
 
-    def _connected(self, session: PeerSession) -> None:
+    def _mark_connected(self, session: PeerSession) -> None:
         self.state = SeedState.CONNECTED
         session.seed_name = self.name
         self._backoff.note_ready(trio.current_time())
         SEED_CONNECTED.set(1, self.name)
 
-    def _failed(self, exc: NovaCronError) -> None:
+    def _record_failure(self, exc: NovaCronError) -> None:
         text = str(exc)
         # Warn only once about a repeating failure.
         level = logging.DEBUG if text == self.last_error else logging.WARNING
@@ -125,7 +125,7 @@ class Seed:
     async def _wait_while_connected(self) -> None:
         while session := self._session():
             if session.seed_name != self.name:
-                self._connected(session)
+                self._mark_connected(session)
                 self.last_error = None
             await self._registry.wait_changed()
         SEED_CONNECTED.set(0, self.name)
@@ -134,7 +134,7 @@ class Seed:
     def _session(self) -> PeerSession | None:
         return self._registry.find(self.node_id) if self.node_id is not None else None
 
-    async def _sleep(self) -> None:
+    async def _wait_backoff(self) -> None:
         delay = self._backoff.next_delay(trio.current_time())
         self.state = SeedState.WAITING
         self._next_attempt = trio.current_time() + delay

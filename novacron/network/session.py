@@ -41,14 +41,14 @@ from novacron.record import Record
 
 logger = logging.getLogger("novacron.network")
 
-QUEUE_FRAMES: Final = 64
+MAX_QUEUED_FRAMES: Final = 64
 """With the in-flight request limit, this bounds the memory that a stalled peer can pin."""
 BATCH_BYTES: Final = 65536
 """Small frames are coalesced into writes of up to this size."""
-FLUSH_TIMEOUT: Final = 1.0
+FLUSH_TIMEOUT_SECONDS: Final = 1.0
 """For a session's final frames."""
 
-TRIPS_KEPT: Final = 32
+MAX_RTT_SAMPLES: Final = 32
 """Retained for the path sampler; a burst is 10 pings."""
 
 STATUS_OK: Final = 0
@@ -64,7 +64,7 @@ RequestHandler = Callable[["PeerSession", bytes], Awaitable[bytes]]
 """Handles a peer request. A NovaCronError's message is returned; other errors are only logged."""
 
 
-class Trip(Record):
+class RttSample(Record):
     """The round-trip time of one ping."""
 
     seconds: float
@@ -115,7 +115,7 @@ class PeerSession:
         """Hash of the CA key that issued the peer's certificate."""
         self.own_issuer = own_issuer
         """Hash of the CA key that issued the certificate this node presented."""
-        self.machine = SessionMachine(role, local, certified_id=certified_id, now=started_at)
+        self.protocol = SessionMachine(role, local, certified_id=certified_id, now=started_at)
         self.opened_at = started_at
         self.seed_name: str | None = None
         """The configured seed that the peer is, if any; labels the round-trip metric."""
@@ -124,16 +124,16 @@ class PeerSession:
         """How the session ended; None while it is open."""
         self.goodbye: Goodbye | None = None
         self.ended = trio.Event()
-        self._trips: deque[Trip] = deque(maxlen=TRIPS_KEPT)
+        self._rtt_samples: deque[RttSample] = deque(maxlen=MAX_RTT_SAMPLES)
         self._local = local
         self._handlers = handlers
         self._outgoing: deque[bytes] = deque()
         self._requests: deque[Request] = deque()
         self._wake = trio.Event()
         self._flushed = trio.Event()
-        self._room = trio.lowlevel.ParkingLot()
+        self._queue_space = trio.lowlevel.ParkingLot()
         self._slots = trio.lowlevel.ParkingLot()
-        self._heard = trio.lowlevel.ParkingLot()
+        self._pong_waiters = trio.lowlevel.ParkingLot()
         self._replies: dict[int, _Reply] = {}
         self._reading: trio.CancelScope | None = None
 
@@ -151,7 +151,7 @@ class PeerSession:
             "address": self.stream.peer_address,
             "advertised": peer.address if peer is not None else None,
             "role": str(self.role),
-            "state": str(self.machine.state),
+            "state": str(self.protocol.state),
             "seconds": trio.current_time() - self.opened_at,
             "round_trip_seconds": link.round_trip,
             "round_trip_minimum_seconds": link.round_trip_minimum,
@@ -167,38 +167,42 @@ class PeerSession:
         return self.peer.boot_id if self.peer is not None else ""
 
     @property
-    def reached_at(self) -> str:
+    def best_address(self) -> str:
         """The peer's address: as dialled, else as advertised, else the connection's source."""
-        said = self.peer.address if self.peer is not None else ""
-        return self.stream.peer_address if self.role is Role.INITIATOR or not said else said
+        advertised = self.peer.address if self.peer is not None else ""
+        return (
+            self.stream.peer_address
+            if self.role is Role.INITIATOR or not advertised
+            else advertised
+        )
 
-    async def lives(self, within: float) -> bool:
+    async def ping(self, within: float) -> bool:
         """Ping the peer and return whether it responds *within* that many seconds."""
-        answered = self.machine.link.samples
-        self.hasten_pings(1, 0.0)
+        answered = self.protocol.link.samples
+        self.schedule_ping_burst(1, 0.0)
         with trio.move_on_after(within):
             while self.outcome is None:
-                if self.machine.link.samples > answered:
+                if self.protocol.link.samples > answered:
                     return True
-                await self._heard.park()
+                await self._pong_waiters.park()
         return False
 
     def statistics(self) -> LinkStatistics:
-        return self.machine.link.statistics(trio.current_time())
+        return self.protocol.link.statistics(trio.current_time())
 
     @property
     def same_host(self) -> bool:
         """Whether the peer is on this host, judging by the addresses."""
         return self.stream.same_host
 
-    def trips_since(self, samples: int) -> list[Trip]:
+    def rtt_samples_since(self, samples: int) -> list[RttSample]:
         """Return the retained round-trip samples that follow the first *samples*."""
-        count = min(self.machine.link.samples - samples, len(self._trips))
-        return list(self._trips)[-count:] if count > 0 else []
+        count = min(self.protocol.link.samples - samples, len(self._rtt_samples))
+        return list(self._rtt_samples)[-count:] if count > 0 else []
 
-    def hasten_pings(self, count: int, interval: float) -> None:
+    def schedule_ping_burst(self, count: int, interval_seconds: float) -> None:
         """Schedule *count* pings at a shorter interval, within the protocol's rate limit."""
-        self.machine.hasten_pings(count, interval, trio.current_time())
+        self.protocol.schedule_ping_burst(count, interval_seconds, trio.current_time())
         self._wake.set()
 
     # Lifecycle ----------- -----------------------------------------------------------------
@@ -210,23 +214,23 @@ class PeerSession:
           NetworkError: it failed, as :attr:`outcome` records. The caller must still close the
             stream.
         """
-        machine = self.machine
+        protocol = self.protocol
         try:
             if self.role is Role.INITIATOR:
-                self._queue(machine.start())
+                self._queue_frame(protocol.start())
             while self.peer is None and self.outcome is None:
-                with trio.move_on_at(machine.next_deadline()) as wait:
+                with trio.move_on_at(protocol.next_deadline()) as wait:
                     await self._flush()
                     await self._receive()
                 if wait.cancelled_caught:
-                    self._take(machine.tick(trio.current_time()))
+                    self._handle_events(protocol.tick(trio.current_time()))
         except TlsError as exc:
-            self._end(Failed(exc.reason, exc))
+            self._set_outcome(Failed(exc.reason, exc))
         except NetworkError as exc:
-            self._end(Failed("lost", exc))
+            self._set_outcome(Failed("lost", exc))
         if self.peer is not None:
             return self.peer
-        with trio.move_on_after(FLUSH_TIMEOUT), contextlib.suppress(NetworkError):
+        with trio.move_on_after(FLUSH_TIMEOUT_SECONDS), contextlib.suppress(NetworkError):
             await self._flush()
         assert isinstance(self.outcome, Failed)
         raise self.outcome.error
@@ -235,9 +239,9 @@ class PeerSession:
         """Serve the session until it ends, close the stream and return the outcome."""
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._write)
+                nursery.start_soon(self._write_loop)
                 with trio.CancelScope() as self._reading:
-                    await self._read(nursery)
+                    await self._read_loop(nursery)
                 # Let the writer flush the final frames, then cancel the handlers.
                 await self._flushed.wait()
                 nursery.cancel_scope.cancel()
@@ -254,20 +258,20 @@ class PeerSession:
 
     def abort(self) -> None:
         """End the session without waiting for the peer; :meth:`run` returns soon."""
-        self._end(Failed("closed", ConnectionLostError("this node closed the session")))
+        self._set_outcome(Failed("closed", ConnectionLostError("this node closed the session")))
 
-    def expel(self, error: NovaCronError, told: str = "") -> None:
+    def expel(self, error: NovaCronError, notice: str = "") -> None:
         """End the session with an untrusted peer at once, sending any revocation *notice*."""
-        if told and self.outcome is None and self.machine.state not in ENDED:
-            self._queue(self.machine.send(Error(ErrorCode.REVOKED, told)))
+        if notice and self.outcome is None and self.protocol.state not in ENDED:
+            self._queue_frame(self.protocol.send(Error(ErrorCode.REVOKED, notice)))
         lost = ConnectionLostError("this node terminated the session", why=str(error))
-        self._end(Failed("revoked", lost))
+        self._set_outcome(Failed("revoked", lost))
 
     def leave(self, reason: GoodbyeReason, message: str) -> None:
         """Send Goodbye without waiting; the session ends once in-flight requests complete."""
-        if self.machine.state is State.OPEN:
-            self._queue(self.machine.send(Goodbye(reason, message)))
-            self._take(self.machine.settle())
+        if self.protocol.state is State.OPEN:
+            self._queue_frame(self.protocol.send(Goodbye(reason, message)))
+            self._handle_events(self.protocol.close_if_drained())
             self._wake_requesters()
 
     # Requests ------------------------------------------------------------------------------
@@ -284,19 +288,19 @@ class PeerSession:
           ConnectionLostError: the session has ended or is closing.
           MisuseError: *body* exceeds the peer's frame limit.
         """
-        with spans.part(method, "client") as span:
+        with spans.child_span(method, "client") as span:
             understood = self.peer and self.peer.features & FEATURE_TRACES
             field = messages.with_span(method, span.context) if span and understood else method
-            return await self._ask(method, field, body, within)
+            return await self._send_request(method, field, body, within)
 
-    async def _ask(self, method: str, field: str, body: bytes, within: float) -> bytes:
+    async def _send_request(self, method: str, field: str, body: bytes, within: float) -> bytes:
         reply = _Reply()
         request_id: int | None = None
         try:
             with trio.move_on_after(within):
                 await self._wait_request_slot()
-                request_id = self.machine.next_request_id()
-                self._queue(self.machine.send(Request(request_id, field, body)))
+                request_id = self.protocol.next_request_id()
+                self._queue_frame(self.protocol.send(Request(request_id, field, body)))
                 self._replies[request_id] = reply
                 await reply.done.wait()
         finally:
@@ -308,30 +312,30 @@ class PeerSession:
                 raise RequestFailedError(method, response.status, response.message)
             return response.body
         if reply.done.is_set():
-            raise self._no_more_requests()
+            raise self._session_ended_error()
         raise SessionTimeoutError(f"peer request {method} timed out after {within:g} s")
 
     async def _wait_request_slot(self) -> None:
         while True:
-            if self.machine.state is not State.OPEN:
-                raise self._no_more_requests()
-            if self.machine.peer is not None and not self.machine.takes_requests:
+            if self.protocol.state is not State.OPEN:
+                raise self._session_ended_error()
+            if self.protocol.peer is not None and not self.protocol.supports_requests:
                 raise MisuseError("cannot send a request", why="the peer does not accept requests")
-            if not self.machine.may_request:
+            if not self.protocol.may_request:
                 await self._slots.park()
-            elif len(self._outgoing) >= QUEUE_FRAMES:
-                await self._room.park()
+            elif len(self._outgoing) >= MAX_QUEUED_FRAMES:
+                await self._queue_space.park()
             else:
                 return
 
-    def _no_more_requests(self) -> NetworkError:
+    def _session_ended_error(self) -> NetworkError:
         if isinstance(self.outcome, Failed):
             return ConnectionLostError("the peer session ended", why=str(self.outcome.error))
         return ConnectionLostError(
             "the peer session ended", why="one of the nodes closed it normally"
         )
 
-    async def _answer(self, request: Request) -> None:
+    async def _handle_request(self, request: Request) -> None:
         method, parent = messages.split_span(request.method)
         handler = self._handlers.get(method)
         if handler is None:
@@ -353,59 +357,61 @@ class PeerSession:
             await self._respond(request.id, STATUS_OK, "", body)
 
     async def _respond(self, id: int, status: int, message: str, body: bytes = b"") -> None:
-        await self._wait_room()
-        machine = self.machine
-        if machine.state in ENDED:
+        await self._wait_queue_space()
+        protocol = self.protocol
+        if protocol.state in ENDED:
             return
         try:
-            data = machine.send(Response(id, status, message[:128], body))
+            data = protocol.send(Response(id, status, message[:128], body))
         except MisuseError:
             # The only thing a handler can get wrong here is the size of its response.
             logger.warning(
                 "a response to a peer exceeded the frame limit", extra={"peer": self.node_id}
             )
-            data = machine.send(Response(id, STATUS_INTERNAL, "the response is too large", b""))
-        self._queue(data)
-        self._take(machine.settle())
+            data = protocol.send(Response(id, STATUS_INTERNAL, "the response is too large", b""))
+        self._queue_frame(data)
+        self._handle_events(protocol.close_if_drained())
 
     # Bytes ---------------------------------------------------------------------------------
 
     async def _receive(self) -> None:
         data = await self.stream.receive_some()
         BYTES.inc("received", by=len(data))
-        machine = self.machine
-        self._take(machine.receive(data, trio.current_time()) if data else machine.receive_eof())
+        protocol = self.protocol
+        self._handle_events(
+            protocol.receive(data, trio.current_time()) if data else protocol.receive_eof()
+        )
 
-    async def _read(self, nursery: trio.Nursery) -> None:
+    async def _read_loop(self, nursery: trio.Nursery) -> None:
         try:
             while True:
                 while self._requests:  # bounded by the in-flight request limit
-                    nursery.start_soon(self._answer, self._requests.popleft())
-                await self._wait_room()
+                    nursery.start_soon(self._handle_request, self._requests.popleft())
+                await self._wait_queue_space()
                 if self.outcome is not None:
                     return
                 await self._receive()
         except NetworkError as exc:
-            self._end(Failed("lost", exc))
+            self._set_outcome(Failed("lost", exc))
 
-    async def _write(self) -> None:
+    async def _write_loop(self) -> None:
         """Write queued frames and run the timers until the session has ended and is flushed."""
-        machine = self.machine
+        protocol = self.protocol
         try:
             while self.outcome is None:
                 await self._flush()
-                self._take(machine.tick(trio.current_time()))
+                self._handle_events(protocol.tick(trio.current_time()))
                 if self._outgoing or self.outcome is not None:
                     continue
                 self._wake = trio.Event()
-                with trio.move_on_at(machine.next_deadline()):
+                with trio.move_on_at(protocol.next_deadline()):
                     await self._wake.wait()
-            with trio.move_on_after(FLUSH_TIMEOUT):
+            with trio.move_on_after(FLUSH_TIMEOUT_SECONDS):
                 await self._flush()
         except SessionTimeoutError as exc:
-            self._end(Failed("write_timeout", exc))
+            self._set_outcome(Failed("write_timeout", exc))
         except NetworkError as exc:
-            self._end(Failed("lost", exc))
+            self._set_outcome(Failed("lost", exc))
         finally:
             self._flushed.set()
 
@@ -419,7 +425,7 @@ class PeerSession:
             while outgoing and size + len(outgoing[0]) <= BATCH_BYTES:
                 size += len(outgoing[0])
                 batch.append(outgoing.popleft())
-            self._room.unpark_all()
+            self._queue_space.unpark_all()
             with trio.move_on_after(timeout) as scope:
                 await self.stream.send_all(batch[0] if len(batch) == 1 else b"".join(batch))
             if scope.cancelled_caught:
@@ -428,29 +434,29 @@ class PeerSession:
                 )
             BYTES.inc("sent", by=size)
 
-    async def _wait_room(self) -> None:
-        while len(self._outgoing) >= QUEUE_FRAMES and self.outcome is None:
-            await self._room.park()
+    async def _wait_queue_space(self) -> None:
+        while len(self._outgoing) >= MAX_QUEUED_FRAMES and self.outcome is None:
+            await self._queue_space.park()
 
-    def _queue(self, data: bytes) -> None:
+    def _queue_frame(self, data: bytes) -> None:
         self._outgoing.append(data)
         FRAMES.inc("sent", _FRAME_NAMES[data[5]])
         self._wake.set()
 
     # Events --------------------------------------------------------------------------------
 
-    def _take(self, events: list[Event]) -> None:
+    def _handle_events(self, events: list[Event]) -> None:
         for event in events:
             if isinstance(event, Transmit):
-                self._queue(event.data)
+                self._queue_frame(event.data)
             elif isinstance(event, Ping):
                 FRAMES.inc("received", "ping")
             elif isinstance(event, Measured):
                 FRAMES.inc("received", "pong")
                 ROUND_TRIP.observe(event.round_trip)
-                self._trips.append(Trip(event.round_trip, self.stream.tcp_info()))
-                self._heard.unpark_all()
-                smoothed = self.machine.link.round_trip.smoothed
+                self._rtt_samples.append(RttSample(event.round_trip, self.stream.tcp_info()))
+                self._pong_waiters.unpark_all()
+                smoothed = self.protocol.link.round_trip.smoothed
                 if self.seed_name is not None and smoothed is not None:
                     SEED_ROUND_TRIP.set(smoothed, self.seed_name)
             elif isinstance(event, Request):
@@ -466,27 +472,27 @@ class PeerSession:
             elif isinstance(event, Goodbye):
                 FRAMES.inc("received", "goodbye")
                 self.goodbye = event
-                if self.machine.state is State.LEFT:
-                    self._queue(self.machine.send(Goodbye(GoodbyeReason.UNNEEDED, "")))
-                    self._take(self.machine.settle())
+                if self.protocol.state is State.LEFT:
+                    self._queue_frame(self.protocol.send(Goodbye(GoodbyeReason.UNNEEDED, "")))
+                    self._handle_events(self.protocol.close_if_drained())
                 self._wake_requesters()
             elif isinstance(event, Established):
                 self.peer = event
             elif isinstance(event, (Closed, Failed)):
-                self._end(event)
+                self._set_outcome(event)
 
     def _wake_requesters(self) -> None:
         self._slots.unpark_all()
-        self._room.unpark_all()
+        self._queue_space.unpark_all()
 
-    def _end(self, outcome: Closed | Failed) -> None:
+    def _set_outcome(self, outcome: Closed | Failed) -> None:
         if self.outcome is not None:
             return
         self.outcome = outcome
         for reply in self._replies.values():
             reply.done.set()
         self._wake_requesters()
-        self._heard.unpark_all()
+        self._pong_waiters.unpark_all()
         self._wake.set()
         if self._reading is not None:
             self._reading.cancel()

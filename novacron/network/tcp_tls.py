@@ -19,7 +19,7 @@ import trio
 
 from novacron._native import tcp
 from novacron.address import is_loopback, join_address
-from novacron.environment.ports import Listener, Listening, open_listening
+from novacron.environment.ports import Listener, ListeningSockets, open_listening
 from novacron.errors import NativeError
 from novacron.network.errors import (
     AcceptAbortedError,
@@ -29,9 +29,9 @@ from novacron.network.errors import (
 )
 from novacron.protocol.events import ConnectionLostError
 
-_CHUNK: Final = 16384
+_READ_BYTES: Final = 16384
 """One TLS record."""
-_LINGER: Final = 1.0
+_LINGER_SECONDS: Final = 1.0
 """How long a close waits for the peer to read the remaining data."""
 _LINGER_BYTES: Final = 262144
 """The most input that is discarded while lingering."""
@@ -39,14 +39,14 @@ _LINGER_BYTES: Final = 262144
 _DER: Final = 2
 """What Python calls ``_ssl.ENCODING_DER``: X509_FILETYPE_ASN1 of OpenSSL."""
 
-Contexts = Callable[[], ssl.SSLContext]
+ContextFactory = Callable[[], ssl.SSLContext]
 """Called for each connection, so that a renewed certificate is used at once."""
 
-_EXHAUSTED = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
-_CLOSED = frozenset((errno.EBADF, errno.EINVAL, errno.ENOTSOCK))
+_EXHAUSTED_ERRNOS = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
+_CLOSED_ERRNOS = frozenset((errno.EBADF, errno.EINVAL, errno.ENOTSOCK))
 
 
-class _Tap:
+class _AlertCapture:
     """An SSL context wrapper that keeps a reference to Trio's outgoing TLS buffer.
 
     When a handshake fails Trio drops that buffer, which holds the alert telling the peer why.
@@ -64,10 +64,10 @@ class _Tap:
         self._tls = self._context.wrap_bio(incoming, outgoing, **options)
         return self._tls
 
-    def leftover(self) -> bytes:
+    def unsent_bytes(self) -> bytes:
         return self._outgoing.read() if self._outgoing is not None else b""
 
-    def presented(self) -> tuple[bytes, ...]:
+    def peer_chain(self) -> tuple[bytes, ...]:
         """Return the certificates (DER) that the peer sent after its own."""
         # Python 3.13 has this under a public name.
         inner: Any = self._tls if hasattr(self._tls, "get_unverified_chain") else None
@@ -95,7 +95,7 @@ class TlsStream:
         self.peer_certificate = certificate
         self.peer_chain = presented
         """The certificates that the peer sent after its own; all are DER."""
-        self.same_host = _on_one_host(stream.transport_stream.socket)
+        self.same_host = _is_same_host(stream.transport_stream.socket)
 
     def tcp_info(self) -> tcp.TcpInfo | None:
         """The kernel's measurements; None if the stream is closed or the C extension is missing."""
@@ -110,10 +110,10 @@ class TlsStream:
         try:
             await self._stream.send_all(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as exc:
-            raise _lost(exc) from exc
-        self._acknowledge_at_once()
+            raise _connection_lost_error(exc) from exc
+        self._enable_quickack()
 
-    def _acknowledge_at_once(self) -> None:
+    def _enable_quickack(self) -> None:
         """Disable delayed ACKs, which the kernel re-enables after each send.
 
         Otherwise the peer's RTT includes this node's event loop: 2.2 ms instead of 0.035 ms on
@@ -127,13 +127,13 @@ class TlsStream:
     async def receive_some(self) -> bytes:
         """Receive bytes, or none at EOF. Raises ConnectionLostError or TlsError."""
         try:
-            return bytes(await self._stream.receive_some(_CHUNK))
+            return bytes(await self._stream.receive_some(_READ_BYTES))
         except trio.ClosedResourceError as exc:
-            raise _lost(exc) from exc
+            raise _connection_lost_error(exc) from exc
         except trio.BrokenResourceError as exc:
             if isinstance(exc.__cause__, ssl.SSLError):
                 raise _tls_error(exc.__cause__) from exc
-            raise _lost(exc) from exc
+            raise _connection_lost_error(exc) from exc
 
     async def aclose(self) -> None:
         """Close the stream, lingering up to a second so that sent data arrives. Idempotent."""
@@ -147,7 +147,7 @@ class TlsStream:
             transport.socket.close()
 
 
-def _on_one_host(connection: trio.socket.SocketType) -> bool:
+def _is_same_host(connection: trio.socket.SocketType) -> bool:
     """Return whether both ends have the same IP address, or both are loopback."""
     try:
         near, far = connection.getsockname()[0], connection.getpeername()[0]
@@ -162,7 +162,7 @@ async def _linger(transport: trio.SocketStream) -> None:
     The reset could make the peer discard the last data sent.
     """
     with (
-        trio.move_on_after(_LINGER),
+        trio.move_on_after(_LINGER_SECONDS),
         contextlib.suppress(
             trio.BrokenResourceError, trio.ClosedResourceError, trio.BusyResourceError
         ),
@@ -170,18 +170,18 @@ async def _linger(transport: trio.SocketStream) -> None:
         await transport.send_eof()
         total = 0
         while total < _LINGER_BYTES:
-            chunk = await transport.receive_some(_CHUNK)
+            chunk = await transport.receive_some(_READ_BYTES)
             if not chunk:
                 break
             total += len(chunk)
 
 
 async def _handshake(
-    transport: trio.SocketStream, contexts: Contexts, peer_address: str, *, server: bool
+    transport: trio.SocketStream, contexts: ContextFactory, peer_address: str, *, server: bool
 ) -> TlsStream:
     """Perform the TLS handshake on *transport*, closing it on failure."""
     try:
-        tap = _Tap(contexts())
+        tap = _AlertCapture(contexts())
         stream: trio.SSLStream[trio.SocketStream] = trio.SSLStream(
             transport,
             tap,  # type: ignore[arg-type]
@@ -191,7 +191,7 @@ async def _handshake(
         try:
             await stream.do_handshake()
         except trio.BrokenResourceError as exc:
-            alert = tap.leftover()
+            alert = tap.unsent_bytes()
             if alert:
                 with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
                     await transport.send_all(alert)
@@ -199,13 +199,13 @@ async def _handshake(
             # Python 3.11.2 reports a dropped connection as an orderly end.
             ended = isinstance(exc.__cause__, ssl.SSLEOFError | ssl.SSLZeroReturnError)
             if ended or not isinstance(exc.__cause__, ssl.SSLError):
-                raise _lost(exc) from exc
+                raise _connection_lost_error(exc) from exc
             raise _tls_error(exc.__cause__) from exc
         certificate = stream.getpeercert(True)
         if certificate is None:
             # Possible only if the context does not require one; never admit such a peer.
             raise TlsError("no_certificate", "the peer presented no certificate")
-        return TlsStream(stream, peer_address, certificate, tap.presented())
+        return TlsStream(stream, peer_address, certificate, tap.peer_chain())
     except BaseException:
         transport.socket.close()
         raise
@@ -215,7 +215,7 @@ class TlsIncoming:
     """An accepted connection before its handshake."""
 
     def __init__(
-        self, connection: trio.socket.SocketType, address: Any, contexts: Contexts
+        self, connection: trio.socket.SocketType, address: Any, contexts: ContextFactory
     ) -> None:
         self._socket = connection
         self._contexts = contexts
@@ -234,7 +234,7 @@ class TlsIncoming:
 class TlsListener:
     """The listener for peers; see :func:`open_tls_listener`."""
 
-    def __init__(self, listening: Listening, contexts: Contexts) -> None:
+    def __init__(self, listening: ListeningSockets, contexts: ContextFactory) -> None:
         self._listening = listening
         self._contexts = contexts
         self.address = listening.address
@@ -244,7 +244,7 @@ class TlsListener:
         try:
             connection, address = await self._listening.accept()
         except OSError as exc:
-            if exc.errno in _EXHAUSTED:
+            if exc.errno in _EXHAUSTED_ERRNOS:
                 raise AcceptExhaustedError(
                     "cannot accept connections",
                     why=exc.strerror or str(exc),
@@ -252,7 +252,7 @@ class TlsListener:
                     "or lower network.max_connections",
                     key="network.max_connections",
                 ) from exc
-            if exc.errno in _CLOSED:
+            if exc.errno in _CLOSED_ERRNOS:
                 raise trio.ClosedResourceError from exc
             raise AcceptAbortedError(
                 "a connection was aborted before it was accepted", why=exc.strerror or ""
@@ -264,17 +264,19 @@ class TlsListener:
 
 
 async def open_tls_listener(
-    host: str, port: int, contexts: Contexts, *, again: int = 0
+    host: str, port: int, contexts: ContextFactory, *, previous_port: int = 0
 ) -> TlsListener:
     """Open the peer listener; raises as :func:`~novacron.environment.ports.open_listening`."""
-    asked = Listener("network", host, port)
-    return TlsListener(await open_listening(asked, again=again, both=True), contexts)
+    spec = Listener("network", host, port)
+    return TlsListener(
+        await open_listening(spec, previous_port=previous_port, dual_stack=True), contexts
+    )
 
 
 class TlsDialer:
     """Connects to peers."""
 
-    def __init__(self, contexts: Contexts) -> None:
+    def __init__(self, contexts: ContextFactory) -> None:
         self._contexts = contexts
 
     async def dial(self, host: str, port: int) -> TlsStream:
@@ -297,7 +299,7 @@ def _connect_reason(exc: BaseException) -> str:
     return (exc.strerror or str(exc)) if isinstance(exc, OSError) else str(exc)
 
 
-def _lost(exc: BaseException) -> ConnectionLostError:
+def _connection_lost_error(exc: BaseException) -> ConnectionLostError:
     cause = exc.__cause__
     why = cause.strerror if isinstance(cause, OSError) and cause.strerror else "closed by the peer"
     return ConnectionLostError("the connection was lost", why=why)

@@ -32,9 +32,9 @@ def component_classes() -> list[type[Component]]:
     """Return every component class of a node, in tie-breaking order."""
     from novacron.api import Api
     from novacron.cache import Cache
-    from novacron.cluster.checkpointer import Checkpointer
+    from novacron.cluster.anchoring.checkpointer import Checkpointer
     from novacron.cluster.state.component import State
-    from novacron.cluster.trust import Trust
+    from novacron.cluster.trust.component import Trust
     from novacron.database import Database
     from novacron.dwcp import Dwcp
     from novacron.environment import Environment, Identity, Resources
@@ -111,7 +111,7 @@ def check_component_names(loaded: LoadedConfiguration) -> None:
     }
     if not any(named.values()):
         return
-    from novacron.config.errors import ConfigInvalidError, Problem, nearest
+    from novacron.config.errors import ConfigInvalidError, Problem, closest_match
 
     known = sorted(component.name for component in component_classes())
     problems = []
@@ -119,7 +119,7 @@ def check_component_names(loaded: LoadedConfiguration) -> None:
         for name in names:
             if name not in known:
                 key = f"boot.{field}.{name}"
-                guess = nearest(name, known)
+                guess = closest_match(name, known)
                 problems.append(
                     Problem(
                         key,

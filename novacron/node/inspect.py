@@ -15,7 +15,7 @@ from novacron.boot.report_store import ReportStore
 from novacron.component import Criticality, JsonObject
 from novacron.config import LoadedConfiguration, data_directory_for
 from novacron.config.errors import Problem
-from novacron.config.options import load_beside_node, load_from
+from novacron.config.options import load_for_command, load_from
 from novacron.data_directory import DataDirectory
 from novacron.errors import BootError, ConfigError, NovaCronError
 from novacron.lock import check_usable
@@ -33,7 +33,7 @@ def check(args: argparse.Namespace) -> int:
         definitions = resolve(loaded, data)
     except (ConfigError, BootError) as exc:
         if args.json:
-            print(json.dumps({"valid": False, "problems": _problems(exc)}, indent=2))
+            print(json.dumps({"valid": False, "problems": _error_to_json(exc)}, indent=2))
         else:
             sys.stderr.write(explain(exc))
         return exits.CONFIG
@@ -43,11 +43,11 @@ def check(args: argparse.Namespace) -> int:
             "valid": not failures,
             "digest": loaded.digest,
             "components": [definition.name for definition in definitions],
-            "warnings": _listed(loaded.warnings)
-            + [one for exc in losses for one in _problems(exc)],
+            "warnings": _problems_to_json(loaded.warnings)
+            + [one for exc in losses for one in _error_to_json(exc)],
         }
         if failures:
-            document["problems"] = [one for exc in failures for one in _problems(exc)]
+            document["problems"] = [one for exc in failures for one in _error_to_json(exc)]
         print(json.dumps(document, indent=2))
         return exits.FAILED if failures else exits.OK
     for warning in loaded.warnings:
@@ -87,13 +87,13 @@ def _preflight(
     return failures, losses
 
 
-def _problems(error: NovaCronError) -> list[JsonObject]:
-    return _listed(getattr(error, "problems", ())) or [
+def _error_to_json(error: NovaCronError) -> list[JsonObject]:
+    return _problems_to_json(getattr(error, "problems", ())) or [
         {"key": error.key, "source": "", "message": str(error), "accepted": "", "nearest": ""}
     ]
 
 
-def _listed(problems: Iterable[Problem]) -> list[JsonObject]:
+def _problems_to_json(problems: Iterable[Problem]) -> list[JsonObject]:
     return [
         {
             "key": problem.key,
@@ -115,14 +115,14 @@ def show_plan(args: argparse.Namespace) -> int:
     except (ConfigError, BootError) as exc:
         sys.stderr.write(explain(exc))
         return exits.CONFIG
-    value = plan(definitions, engine_options(loaded.settings), _durations(data, loaded))
+    value = plan(definitions, engine_options(loaded.settings), _last_boot_durations(data, loaded))
     print(
         json.dumps(value, indent=2) if args.json else as_text(value), end="\n" if args.json else ""
     )
     return 0
 
 
-def _durations(data: DataDirectory, loaded: LoadedConfiguration) -> dict[str, float]:
+def _last_boot_durations(data: DataDirectory, loaded: LoadedConfiguration) -> dict[str, float]:
     """Return each component's start time in seconds in the latest readable boot report."""
     for path in ReportStore(data, loaded.settings.boot.keep_reports).paths():
         try:
@@ -142,7 +142,7 @@ def analyze(args: argparse.Namespace) -> int:
     from novacron.boot import analysis
 
     try:
-        loaded = load_beside_node(args)
+        loaded = load_for_command(args)
     except ConfigError as exc:
         sys.stderr.write(explain(exc))
         return exits.CONFIG

@@ -29,7 +29,7 @@ from novacron.data_directory import DataDirectory
 from novacron.durable import write_atomically
 from novacron.environment import Identity
 from novacron.errors import BootError
-from novacron.http import prefetch
+from novacron.http import preload_imports
 from novacron.lock import DataDirectoryLock
 from novacron.log import bind
 from novacron.log.early import configure
@@ -93,7 +93,7 @@ class NodeProcess:
         loaded, data, node = self._loaded, self._data, self._node
         undo = JournalledUndoLog(self._state)
         node.configuration_digest = loaded.digest
-        self._state.describe_configuration(loaded.digest, loaded.as_dict())
+        self._state.set_configuration(loaded.digest, loaded.as_dict())
         self._engine = Engine(
             resolve(
                 loaded, data, {NodeView: node, Progress: node, UndoLog: undo, ReadyFile: ready_file}
@@ -109,7 +109,7 @@ class NodeProcess:
         )
         began = self._start.elapsed()
         # Not in a thread alongside the first phases: they would only contend for the GIL.
-        prefetch()
+        preload_imports()
         self._node.prelude += [
             span("composition", self._node.prelude[-1]["end"], began),
             span("libraries", began, self._start.elapsed()),
@@ -133,13 +133,13 @@ class NodeProcess:
 
     async def _serve(self) -> int:
         async with trio.open_nursery() as nursery:
-            await nursery.start(self._signals)
+            await nursery.start(self._handle_signals)
             nursery.start_soon(self._notifier.run, self._node.alive)
             code = await self._engine.run()
             nursery.cancel_scope.cancel()
         return code
 
-    async def _signals(self, task_status: trio.TaskStatus[None]) -> None:
+    async def _handle_signals(self, task_status: trio.TaskStatus[None]) -> None:
         stopping = False
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT, signal.SIGHUP) as received:
             task_status.started()
@@ -153,7 +153,7 @@ class NodeProcess:
                 else:
                     stopping = True
                     self._engine.request_stop(name)
-                    await self._process_state.stopping()
+                    await self._process_state.record_stopping()
 
     async def _reload(self) -> None:
         from novacron.node.reload import Outcome, reload
@@ -165,7 +165,7 @@ class NodeProcess:
         else:
             _log.warning("SIGHUP ignored: the node is not READY")
             outcome = Outcome(problem="the node is not READY")
-        await self._process_state.reloaded(outcome._asdict())
+        await self._process_state.record_reload(outcome._asdict())
 
     def _publish(self, event: Event) -> None:
         if isinstance(event, events.NodeStopped):
@@ -179,9 +179,9 @@ class NodeProcess:
         if isinstance(event, events.NodeReady):
             self._on_ready(event)
         elif isinstance(event, events.ComponentReady) and event.name == Identity.name:
-            self._sign_log()
+            self._bind_node_id()
 
-    def _sign_log(self) -> None:
+    def _bind_node_id(self) -> None:
         """Add the node's id to all further log lines."""
         identity = self._engine.runtime.units[Identity.name].component
         assert isinstance(identity, Identity)

@@ -12,7 +12,7 @@ from novacron.durable import write_atomically
 
 FILE_NAME = "process.json"
 
-_DEADLINE = 2.0
+_WRITE_TIMEOUT_SECONDS = 2.0
 """A hung disk must not delay signal handling."""
 
 
@@ -23,11 +23,11 @@ class ProcessState:
         self._path = data.run / FILE_NAME
         self._state: JsonObject = {"boot_id": boot_id, "stopping": False, "reloads": 0}
 
-    async def reloaded(self, outcome: JsonObject) -> None:
+    async def record_reload(self, outcome: JsonObject) -> None:
         """Publish the fields of a :class:`novacron.node.reload.Outcome`."""
         await self._write(reloads=self._state["reloads"] + 1, reload=outcome)
 
-    async def stopping(self) -> None:
+    async def record_stopping(self) -> None:
         """Record that the node is stopping, so that no command forces it with a second signal."""
         await self._write(stopping=True)
 
@@ -40,7 +40,7 @@ class ProcessState:
 
         self._state |= changes
         content = json.dumps(self._state).encode() + b"\n"
-        with trio.move_on_after(_DEADLINE), contextlib.suppress(OSError):
+        with trio.move_on_after(_WRITE_TIMEOUT_SECONDS), contextlib.suppress(OSError):
             await trio.to_thread.run_sync(
                 write_atomically, self._path, content, abandon_on_cancel=True
             )

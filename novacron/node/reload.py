@@ -16,7 +16,7 @@ from novacron.boot.engine import Engine
 from novacron.boot.options import HealthOptions
 from novacron.component import ReloadableComponent
 from novacron.config import LoadedConfiguration
-from novacron.config.component import Configuration, changes, merged
+from novacron.config.component import Configuration, apply_changes, diff_configurations
 from novacron.errors import ConfigError, NovaCronError
 from novacron.node.composition import check_component_names
 from novacron.record import Record
@@ -36,7 +36,7 @@ class Outcome(Record):
     errors: Mapping[str, str] = {}
     """The reason for each key that a *failed* component rejected; these are unchanged."""
 
-    def not_in_force(self) -> list[str]:
+    def unapplied_changes(self) -> list[str]:
         """Return a message for each configuration change that was not applied."""
         found = [f"the change of {key} was not applied: {why}" for key, why in self.errors.items()]
         if self.refused:
@@ -53,11 +53,11 @@ async def reload(engine: Engine, state: BootState) -> Outcome:
     configuration = components[Configuration.name]
     assert isinstance(configuration, Configuration)
     try:
-        wanted = await configuration.reread()
-        check_component_names(wanted)
+        requested = await configuration.reread()
+        check_component_names(requested)
     except ConfigError as exc:
-        return _publish(Outcome(problem=str(exc)), engine, configuration)
-    attempt = _Attempt(configuration.loaded, wanted)
+        return _report_unapplied(Outcome(problem=str(exc)), engine, configuration)
+    attempt = _Attempt(configuration.loaded, requested)
     for component in components.values():
         if isinstance(component, ReloadableComponent):
             await attempt.apply_keys(component)
@@ -66,23 +66,23 @@ async def reload(engine: Engine, state: BootState) -> Outcome:
     configuration.adopt(running)
     engine.monitor.reconfigure(HealthOptions(**dict(running.settings.boot.health)))
     # For --last-known-good, and for commands that run beside the node.
-    state.describe_configuration(running.digest, running.as_dict())
+    state.set_configuration(running.digest, running.as_dict())
     try:
-        await trio.to_thread.run_sync(state.remember_known_good)
+        await trio.to_thread.run_sync(state.save_known_good)
     except StateWriteError as exc:
         _log.warning("%s", exc)
-    outcome = _publish(attempt.outcome(), engine, configuration)
+    outcome = _report_unapplied(attempt.outcome(), engine, configuration)
     changed = {key: running.explain(key).value for key in outcome.applied}
     _log.info("configuration reloaded", extra={"changed": changed})
     return outcome
 
 
-def _publish(outcome: Outcome, engine: Engine, configuration: Configuration) -> Outcome:
+def _report_unapplied(outcome: Outcome, engine: Engine, configuration: Configuration) -> Outcome:
     """Report unapplied changes in the log, the status and the deep health check."""
-    for sentence in configuration.not_in_force:
+    for sentence in configuration.unapplied_changes:
         engine.view.withdraw_warning(sentence)
-    configuration.not_in_force = outcome.not_in_force()
-    for sentence in configuration.not_in_force:
+    configuration.unapplied_changes = outcome.unapplied_changes()
+    for sentence in configuration.unapplied_changes:
         _log.error("%s", sentence)
         engine.view.warn(sentence)
     return outcome
@@ -91,13 +91,13 @@ def _publish(outcome: Outcome, engine: Engine, configuration: Configuration) -> 
 class _Attempt:
     """One reload, from the previous configuration towards the requested one."""
 
-    def __init__(self, before: LoadedConfiguration, wanted: LoadedConfiguration) -> None:
+    def __init__(self, before: LoadedConfiguration, requested: LoadedConfiguration) -> None:
         self._before = before
-        self._wanted = wanted
-        found = changes(before, wanted)
+        self._requested = requested
+        found = diff_configurations(before, requested)
         self._accepted = [change.key for change in found if change.reloadable]
         self._refused = [change.key for change in found if not change.reloadable]
-        self.running = merged(before, wanted, self._accepted)
+        self.running = apply_changes(before, requested, self._accepted)
         """The configuration in effect if no further component fails."""
         self._reread: list[str] = []
         self._failed: set[str] = set()
@@ -113,14 +113,14 @@ class _Attempt:
         if not keys:
             return
         try:
-            await _hand_over(component, self.running, keys)
+            await _reload_sections(component, self.running, keys)
         except Exception as exc:
             self._note_failure(component, keys, exc)
             self._accepted = [key for key in self._accepted if key not in keys]
-            self.running = merged(self._before, self._wanted, self._accepted)
+            self.running = apply_changes(self._before, self._requested, self._accepted)
             try:
                 # The component may have applied some keys before it failed.
-                await _hand_over(component, self.running, keys)
+                await _reload_sections(component, self.running, keys)
             except Exception:
                 _log.exception(
                     "a component did not return to its previous settings; restart the node",
@@ -150,7 +150,7 @@ class _Attempt:
         self._errors = dict.fromkeys(keys, str(error) or type(error).__name__) | self._errors
 
 
-async def _hand_over(
+async def _reload_sections(
     component: ReloadableComponent, running: LoadedConfiguration, keys: Collection[str]
 ) -> None:
     for section in sorted({key.partition(".")[0] for key in keys}):

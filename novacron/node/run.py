@@ -20,7 +20,7 @@ from novacron.data_directory import DataDirectory
 from novacron.errors import BootError, ConfigError, NotFoundError
 from novacron.lock import check_owner
 from novacron.node.failures import early_report, explain, new_view, write_report
-from novacron.sealed import DamagedFileError, read_sealed
+from novacron.sealed import CorruptFileError, read_sealed
 
 
 class NoKnownGoodError(ConfigError, NotFoundError):
@@ -38,7 +38,7 @@ def run(args: argparse.Namespace, start: ProcessStart, interpreter_seconds: floa
     if args.ready_file:
         _remove_stale(Path(args.ready_file))
     try:
-        loaded = known_good(args, os.environ) if args.last_known_good else load_from(args)
+        loaded = load_known_good(args, os.environ) if args.last_known_good else load_from(args)
         data = data_directory_for(loaded.settings)
         if loaded.settings.boot.criticality or loaded.settings.boot.start_timeout:
             from novacron.node.composition import check_component_names
@@ -82,7 +82,7 @@ def _remove_stale(ready_file: Path) -> None:
         ready_file.unlink()
 
 
-def known_good(args: argparse.Namespace, environ: Mapping[str, str]) -> LoadedConfiguration:
+def load_known_good(args: argparse.Namespace, environ: Mapping[str, str]) -> LoadedConfiguration:
     """Load the configuration of the last boot that became READY, with command-line overrides.
 
     Raises NoKnownGoodError if it is missing or corrupt, ConfigError if this release rejects it.
@@ -92,7 +92,7 @@ def known_good(args: argparse.Namespace, environ: Mapping[str, str]) -> LoadedCo
     body: JsonObject | None = None
     try:
         body = read_sealed(path)
-    except DamagedFileError as exc:
+    except CorruptFileError as exc:
         why = f"the file is corrupt: {exc}"
     except OSError as exc:
         why = exc.strerror or str(exc)

@@ -37,7 +37,6 @@ from novacron.orchestration.containment import contained, keep_running
 if TYPE_CHECKING:
     from novacron.database.store import DatabaseFullError
     from novacron.orchestration.doctor.service import Doctor
-    from novacron.orchestration.events import Events
     from novacron.orchestration.failover.service import FailoverService
     from novacron.orchestration.hosts.forwarder import Forwarder
     from novacron.orchestration.hosts.names import NameRegistry
@@ -53,19 +52,20 @@ if TYPE_CHECKING:
     from novacron.orchestration.scheduler.drains import Drains
     from novacron.orchestration.scheduler.rebalancer import Rebalancer
     from novacron.orchestration.scheduler.service import Scheduler
-    from novacron.orchestration.tasks.queue import Tasks
     from novacron.orchestration.vms.agent import Agent
     from novacron.orchestration.vms.images import Images
-    from novacron.orchestration.vms.lifetimes import Learner
-    from novacron.orchestration.vms.service import Machines
+    from novacron.orchestration.vms.lifetimes import LifetimePredictor
+    from novacron.orchestration.vms.service import VmService
     from novacron.orchestration.vms.trash.service import Trash
+    from novacron.tasks.events import Events
+    from novacron.tasks.queue import Tasks
 
 log = logging.getLogger("novacron.orchestration")
 
-AFTER_READY = 0.03
+IMPORT_DELAY_SECONDS = 0.03
 """Imports hold the GIL and cannot be cancelled, so they would delay announcing READY, or a stop."""
 
-AGAIN = 1.0
+DISK_FULL_RETRY_SECONDS = 1.0
 
 
 class Orchestration(Announcer, ObservableComponent):
@@ -76,13 +76,13 @@ class Orchestration(Announcer, ObservableComponent):
     criticality: ClassVar[Criticality] = Criticality.CRITICAL
     waits_for_ready: ClassVar[bool] = False
 
-    machines: Machines
+    vms: VmService
     images: Images
     cluster_images: ClusterImages
     trash: Trash
     pool_service: PoolService
     tasks: Tasks
-    learner: Learner
+    predictor: LifetimePredictor
     events: Events
     usage: Usage
     peers: Peers
@@ -123,25 +123,25 @@ class Orchestration(Announcer, ObservableComponent):
         self._parts: Parts | None = None
         self._ready = trio.Event()
         self._opened = trio.Event()
-        self._obstacle: DatabaseFullError | None = None
+        self._disk_full_error: DatabaseFullError | None = None
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Start the background task and return at once; the VM code is imported after READY."""
         self._opened = trio.Event()
         nursery.start_soon(self._run)
 
-    async def opened(self) -> None:
+    async def wait_open(self) -> None:
         """Wait until VMs, images and tasks can be queried. Raises DatabaseFullError."""
         while not self._opened.is_set():
-            if self._obstacle is not None:
-                raise self._obstacle.with_traceback(None)
-            with trio.move_on_after(AGAIN):
+            if self._disk_full_error is not None:
+                raise self._disk_full_error.with_traceback(None)
+            with trio.move_on_after(DISK_FULL_RETRY_SECONDS):
                 await self._opened.wait()
 
     async def _run(self) -> None:
         """Load the records after READY and run all background loops. Raises DatabaseError."""
         await self._ready.wait()
-        await trio.sleep(AFTER_READY)
+        await trio.sleep(IMPORT_DELAY_SECONDS)
         if self._node.state is NodeState.STOPPING:
             await trio.sleep_forever()
         parts = await trio.to_thread.run_sync(self._assemble)
@@ -149,7 +149,7 @@ class Orchestration(Announcer, ObservableComponent):
         for notice in await self._open(parts):
             self._node.warn(notice)
             log.warning(notice)
-        self.machines, self.images = parts.machines, parts.images
+        self.vms, self.images = parts.vms, parts.images
         self.pool_service = parts.pool_service
         self.tasks, self.events = parts.tasks, parts.events
         self.usage, self.trash = parts.usage, parts.trash
@@ -157,59 +157,59 @@ class Orchestration(Announcer, ObservableComponent):
         with contained("remove leftovers of the doctor's tests"):
             await self.doctor.remove_leftovers()
         async with trio.open_nursery() as nursery:
-            problems = await parts.find(nursery)
+            problems = await parts.discover(nursery)
             self._opened.set()
             for problem in problems:
                 self._node.warn(str(problem))
                 log.warning("%s", problem)
             for name, error in parts.pools.unusable_at_start.items():
-                nursery.start_soon(self._withdraw_when_usable, parts, name, str(error))
+                nursery.start_soon(self._clear_pool_warning, parts, name, str(error))
             nursery.start_soon(self.failover.run)
             publish_images = partial(self.cluster_images.run, self._state)
             nursery.start_soon(keep_running, "publish images", publish_images)
             await parts.agent.run(nursery, self.failover.before_task)
             rebalance = partial(self.rebalancer.run, self._settings.rebalance_after)
-            for doing, loop in (
+            for action, loop in (
                 ("bring VMs back after a host shutdown", self.drains.after_start),
                 ("sample usage", parts.usage.run),
-                ("update the metrics of VMs and pools", parts.troubles.run),
+                ("update the metrics of VMs and pools", parts.faults.run),
                 ("clean up after exports", parts.exports.sweep),
                 ("purge expired trash entries", parts.trash.run),
                 ("index images", parts.indexer.run),
-                ("retry postponed merges", parts.layers.retry_merges),
+                ("retry postponed merges", parts.overlays.retry_merges),
                 ("monitor the other nodes", self.neighbours.run),
                 ("publish VM names to the cluster", self._share_names),
                 ("update references to renamed VMs", self._follow_renames),
                 ("exchange host reports", self._gossip),
                 ("rebalance VMs", rebalance),
             ):
-                nursery.start_soon(keep_running, doing, loop)
+                nursery.start_soon(keep_running, action, loop)
             with contained("probe QEMU"), contextlib.suppress(NovaCronError):
                 # A node without QEMU is healthy; VM requests report the error.
                 await parts.hypervisor.probe_host()
 
-    async def _withdraw_when_usable(self, parts: Parts, pool: str, warning: str) -> None:
+    async def _clear_pool_warning(self, parts: Parts, pool: str, warning: str) -> None:
         with contained("wait for a pool"):
             await parts.pools.wait_usable(pool)
             self._node.withdraw_warning(warning)
 
     def _assemble(self) -> Parts:
+        from novacron.orchestration.cluster_services import ClusterServices
         from novacron.orchestration.doctor.service import Doctor
         from novacron.orchestration.parts import Parts
         from novacron.orchestration.peers import Node, NodePeers
-        from novacron.orchestration.swarm import Swarm
 
         own = Node(self._identity.node_id, self._identity.node_name)
         self.peers = NodePeers(self._network, self._dwcp)
         parts = Parts(self._vm_settings, self._settings, self._data, self.peers, own.name, self._ml)
-        self.learner = parts.learner
-        swarm = Swarm(
+        self.predictor = parts.predictor
+        swarm = ClusterServices(
             own,
             parts,
             self.peers,
             self._settings,
             self._mode,
-            self.opened,
+            self.wait_open,
             self._state,
             self._network.wait_for_member,
         )
@@ -245,14 +245,14 @@ class Orchestration(Announcer, ObservableComponent):
             try:
                 notices = await parts.open()
             except DatabaseFullError as exc:
-                if self._obstacle is None:
+                if self._disk_full_error is None:
                     log.error("VM management is suspended until the disk has free space: %s", exc)
-                self._obstacle = exc
-                await trio.sleep(AGAIN)
+                self._disk_full_error = exc
+                await trio.sleep(DISK_FULL_RETRY_SECONDS)
             else:
-                if self._obstacle is not None:
+                if self._disk_full_error is not None:
                     log.info("the disk has free space again; VM management resumed")
-                self._obstacle = None
+                self._disk_full_error = None
                 return notices
 
     async def announce(self) -> None:
@@ -273,13 +273,15 @@ class Orchestration(Announcer, ObservableComponent):
             await self._parts.usage.save()
 
     async def health_check(self, depth: HealthDepth) -> Health:
-        if self._obstacle is not None:
-            return Health(HealthState.DEGRADED, f"{self._obstacle.what}: {self._obstacle.why}")
+        if self._disk_full_error is not None:
+            return Health(
+                HealthState.DEGRADED, f"{self._disk_full_error.what}: {self._disk_full_error.why}"
+            )
         if not self._opened.is_set():
             return Health(HealthState.HEALTHY, "VMs are loaded once the node is READY")
         assert self._parts is not None
         pools = self._parts.pools
-        if absent := pools.absent(pool.name for pool in pools.all()):
+        if absent := pools.absence_error(pool.name for pool in pools.all()):
             return Health(HealthState.DEGRADED, f"{absent.what}: {absent.why}")
         return HEALTHY
 
@@ -298,13 +300,13 @@ class Orchestration(Announcer, ObservableComponent):
         if self._parts is None or not self._opened.is_set():
             return None
         accelerator = self._parts.hypervisor.accelerator
-        states = Counter(machine["state"] for machine in self.machines.list())
+        states = Counter(vm["state"] for vm in self.vms.list())
         return {
             **{state: states[state] for state in ("running", "stopped")},
             **states,
             "accelerator": accelerator.name if accelerator else None,
             "accelerator_why": accelerator.why if accelerator else "no VM has been started yet",
-            **self.failover.limits(),
+            **self.failover.fencing_limits(),
         }
 
     async def pools(self) -> JsonObject:

@@ -12,14 +12,14 @@ from novacron.errors import NovaCronError
 log = logging.getLogger("novacron.orchestration")
 
 FIRST_DELAY_SECONDS = 1.0
-LONGEST_DELAY_SECONDS = 60.0
+MAX_DELAY_SECONDS = 60.0
 
 
 class contained:
     """Log an exception in the block as "cannot *action*", and continue after the block."""
 
-    def __init__(self, doing: str, vm: str = "") -> None:
-        self._doing = doing
+    def __init__(self, action: str, vm: str = "") -> None:
+        self._action = action
         self._extra = {"vm": vm} if vm else {}
 
     def __enter__(self) -> None:
@@ -29,16 +29,16 @@ class contained:
         if not isinstance(exc, Exception):
             return False
         trace = None if isinstance(exc, NovaCronError | OSError) else exc
-        log.error("cannot %s: %s", self._doing, exc, exc_info=trace, extra=self._extra)
+        log.error("cannot %s: %s", self._action, exc, exc_info=trace, extra=self._extra)
         return True
 
 
-async def keep_running(doing: str, loop: Callable[[], Awaitable[object]]) -> None:
+async def keep_running(action: str, loop: Callable[[], Awaitable[object]]) -> None:
     """Run *loop* until it returns, restarting it with back-off after an exception."""
     delay_seconds = FIRST_DELAY_SECONDS
     while True:
-        with contained(doing):
+        with contained(action):
             await loop()
             return
         await trio.sleep(delay_seconds)
-        delay_seconds = min(LONGEST_DELAY_SECONDS, delay_seconds * 2)
+        delay_seconds = min(MAX_DELAY_SECONDS, delay_seconds * 2)

@@ -14,11 +14,10 @@ from novacron.database.host_records import HostRecords
 from novacron.errors import NovaCronError
 from novacron.ml.component import Ml
 from novacron.orchestration.containment import contained, keep_running
-from novacron.orchestration.events import Events
 from novacron.orchestration.failover.fence import ClusterFence
 from novacron.orchestration.images.catalog import ImageCatalog
 from novacron.orchestration.images.names import ClusterImageNames
-from novacron.orchestration.metrics.troubles import TroubleMetrics
+from novacron.orchestration.metrics.faults import FaultMetrics
 from novacron.orchestration.metrics.usage import Usage
 from novacron.orchestration.migration.destination import MigrationDestination
 from novacron.orchestration.migration.history import HistoryCarrier
@@ -32,7 +31,6 @@ from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.orchestration.replication.replica_index import ReplicaIndex
 from novacron.orchestration.replication.status import ReplicationStatus
 from novacron.orchestration.spec_versions import serve_spec_version
-from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.agent import Agent
 from novacron.orchestration.vms.clones import Clones
@@ -42,17 +40,19 @@ from novacron.orchestration.vms.guest_access import GuestAccess
 from novacron.orchestration.vms.images import FetchTask, Images
 from novacron.orchestration.vms.imports import Imports
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.layers import Layers
-from novacron.orchestration.vms.lifetimes import Learner
+from novacron.orchestration.vms.lifetimes import LifetimePredictor
+from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.power_commands import PowerCommands
 from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.orchestration.vms.restores import Restores
-from novacron.orchestration.vms.service import Machines
+from novacron.orchestration.vms.service import VmService
 from novacron.orchestration.vms.snapshots import Snapshots
-from novacron.orchestration.vms.trash.revival import Revival
+from novacron.orchestration.vms.trash.recovery import FolderRecovery
 from novacron.orchestration.vms.trash.service import Trash
 from novacron.orchestration.vms.trash.store import TrashStore
+from novacron.tasks.events import Events
+from novacron.tasks.queue import Tasks
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Image, Vm
@@ -84,11 +84,13 @@ class Parts:
         self.trash_store: TrashStore = TrashStore(
             self.records, self.inventory, self.pools, settings.trash_retention
         )
-        self.learner = Learner(self.records, self.inventory, self.tasks, settings.by_lifetimes, ml)
+        self.predictor = LifetimePredictor(
+            self.records, self.inventory, self.tasks, settings.by_lifetimes, ml
+        )
         self.replica_index = ReplicaIndex(self.records)
         self.replication_status = ReplicationStatus(self.records)
         self.fence = ClusterFence(self.records, self.inventory, self.pools, self.replication_status)
-        self.hypervisor = Hypervisor(vm_settings, data, self.pools, self._changed)
+        self.hypervisor = Hypervisor(vm_settings, data, self.pools, self._on_guest_changed)
         self.admission = Admission(
             vm_settings, self.records, self.inventory, self.pools, self.hypervisor, self._running
         )
@@ -111,7 +113,9 @@ class Parts:
             self.admission,
             self.trash_store,
         )
-        self.layers = Layers(self.inventory, self.pools, self.hypervisor, self.power, self.tasks)
+        self.overlays = Overlays(
+            self.inventory, self.pools, self.hypervisor, self.power, self.tasks
+        )
         restores = Restores(
             self.inventory,
             self.pools,
@@ -119,7 +123,7 @@ class Parts:
             self.power,
             self.admission,
             self.tasks,
-            self.layers,
+            self.overlays,
             self.trash_store,
         )
         self.snapshots = Snapshots(
@@ -128,7 +132,7 @@ class Parts:
             self.hypervisor,
             self.power,
             self.tasks,
-            self.layers,
+            self.overlays,
             restores,
         )
         self.disks = Disks(
@@ -137,7 +141,7 @@ class Parts:
             self.hypervisor,
             self.admission,
             self.tasks,
-            self.layers,
+            self.overlays,
             restores,
             self.trash_store,
         )
@@ -150,7 +154,7 @@ class Parts:
             self.snapshots,
             restores,
             self.disks,
-            Revival(
+            FolderRecovery(
                 self.inventory, self.pools, self.admission, self.tasks, restores, self.trash_store
             ),
             node_name,
@@ -163,16 +167,16 @@ class Parts:
             self.power,
             self.admission,
             self.tasks,
-            self.layers,
+            self.overlays,
             self.snapshots,
         )
-        self.exports = Exports(self.inventory, self.pools, self.tasks, self.layers)
+        self.exports = Exports(self.inventory, self.pools, self.tasks, self.overlays)
         self.image_catalog = ImageCatalog(self.inventory, self.pools, peers)
         image_names = ClusterImageNames(self.inventory, self.image_catalog)
         self.imports = Imports(
             self.inventory, self.pools, self.power, self.admission, self.tasks, image_names
         )
-        self.machines: Machines = Machines(
+        self.vms: VmService = VmService(
             self.inventory,
             self.pools,
             self.hypervisor,
@@ -203,7 +207,7 @@ class Parts:
             self.pools,
             self.inventory,
             self.tasks,
-            self.layers,
+            self.overlays,
             self.trash_store,
             self.pool_sharing,
             self.sharing_proofs,
@@ -242,7 +246,7 @@ class Parts:
         )
         serve_spec_version(peers)
         self.indexer = ImageIndexer(self.inventory, self.pools, peers)
-        self.troubles = TroubleMetrics(
+        self.faults = FaultMetrics(
             self.events, self.pools, self.inventory, self.tasks, self.power, self.fence
         )
         self.agent = Agent(
@@ -265,7 +269,7 @@ class Parts:
     def _other_image_users(self, image: Image) -> list[str]:
         return self.replica_index.users(image) + self.trash_store.image_users(image)
 
-    def _changed(self, guest: Guest) -> None:
+    def _on_guest_changed(self, guest: Guest) -> None:
         self.power.publish_state(guest)
 
     async def open(self) -> Sequence[str]:
@@ -289,21 +293,21 @@ class Parts:
         )
         return [*notices, *(record.notice for record in unreadable)]
 
-    async def find(self, nursery: trio.Nursery) -> Sequence[NovaCronError]:
+    async def discover(self, nursery: trio.Nursery) -> Sequence[NovaCronError]:
         """Adopt running VMs and start monitoring the pools. Return the pools' problems."""
-        await self.power.find(nursery)
+        await self.power.adopt_running(nursery)
         with contained("restore the history of migrated VMs"):
             await self.history.restore()
         problems = await self.pools.prepare()
         nursery.start_soon(
             keep_running,
             "monitor the storage pools",
-            partial(self.pools.monitor, self._pool_changed),
+            partial(self.pools.monitor, self._on_pool_changed),
         )
         return problems
 
-    def _pool_changed(self, pool: Pool) -> None:
-        for vm in self.inventory.machines.values():
+    def _on_pool_changed(self, pool: Pool) -> None:
+        for vm in self.inventory.vms.values():
             if pool.name in pools_of(vm, self.inventory.images):
                 self.events.publish("vm", vm.id, vm.name)
 
@@ -313,7 +317,7 @@ class Parts:
 
     def statistics(self) -> Mapping[str, Any]:
         return {
-            "machines": len(self.inventory.machines),
+            "machines": len(self.inventory.vms),
             "running": len(self.power.guests),
             "images": len(self.inventory.images),
         }

@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from novacron.component import JsonObject
-from novacron.orchestration.peers import WITHIN, Peers
+from novacron.orchestration.peers import TIMEOUT_SECONDS, Peers
 from novacron.vm.errors import VmUnavailableError
 
 
@@ -42,7 +42,7 @@ class PeerCall(Generic[Request, Response]):
         self._response = response
 
     async def call(
-        self, peers: Peers, node: str, request: Request, *, timeout_seconds: float = WITHIN
+        self, peers: Peers, node: str, request: Request, *, timeout_seconds: float = TIMEOUT_SECONDS
     ) -> Response:
         """Call this method on the node with id *node* and return its response.
 
@@ -51,7 +51,7 @@ class PeerCall(Generic[Request, Response]):
           UnknownRequestError: the node's release lacks this method.
           VmError: the node refused, or its response is invalid.
         """
-        body = await peers.ask(node, self.method, self._encode(request), within=timeout_seconds)
+        body = await peers.request(node, self.method, self._encode(request), within=timeout_seconds)
         return self._decode(self._response, body, "response")
 
     def serve(self, peers: Peers, handler: Callable[[str, Request], Awaitable[Response]]) -> None:
@@ -60,7 +60,7 @@ class PeerCall(Generic[Request, Response]):
         async def serve_body(node: str, body: JsonObject) -> JsonObject:
             return self._encode(await handler(node, self._decode(self._request, body, "request")))
 
-        peers.answer(self.method, serve_body)
+        peers.register_handler(self.method, serve_body)
 
     def _decode(self, model: type[Message], body: JsonObject, role: str) -> Message:
         try:

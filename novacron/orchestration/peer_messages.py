@@ -7,9 +7,9 @@ import zlib
 from typing import Any, Final
 
 from novacron.errors import NetworkError, RemoteProtocolError
-from novacron.network.fragments import MOST
+from novacron.network.fragments import MAX_MESSAGE_BYTES
 
-SMALL: Final = 4096
+MAX_UNCOMPRESSED_BYTES: Final = 4096
 
 
 class MessageInvalidError(NetworkError, RemoteProtocolError):
@@ -20,7 +20,7 @@ class MessageInvalidError(NetworkError, RemoteProtocolError):
 
 def encode(content: Any) -> bytes:
     text = json.dumps(content, separators=(",", ":")).encode()
-    return text if len(text) <= SMALL else zlib.compress(text, 1)
+    return text if len(text) <= MAX_UNCOMPRESSED_BYTES else zlib.compress(text, 1)
 
 
 def decode(message: bytes) -> Any:
@@ -28,10 +28,10 @@ def decode(message: bytes) -> Any:
     try:
         if message[:1] == b"{":
             return json.loads(message)
-        opened = zlib.decompressobj()
-        text = opened.decompress(message, MOST)
-        if not opened.eof:
-            raise ValueError(f"the message is truncated or larger than {MOST} bytes")
+        decompressor = zlib.decompressobj()
+        text = decompressor.decompress(message, MAX_MESSAGE_BYTES)
+        if not decompressor.eof:
+            raise ValueError(f"the message is truncated or larger than {MAX_MESSAGE_BYTES} bytes")
         return json.loads(text)
     except (zlib.error, ValueError, RecursionError) as exc:
         raise MessageInvalidError(

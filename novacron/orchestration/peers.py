@@ -17,7 +17,7 @@ from novacron.dwcp.pba.service import Pba
 from novacron.errors import NetworkError, NovaCronError
 from novacron.network import Network
 from novacron.network.errors import RequestFailedError
-from novacron.network.fragments import Fragments, room
+from novacron.network.fragments import Fragments, max_fragment_bytes
 from novacron.network.session import STATUS_UNKNOWN_METHOD, PeerSession
 from novacron.orchestration import peer_messages
 from novacron.record import Record
@@ -27,17 +27,19 @@ from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
 
 NO_DWCP = "the dwcp component is not running"
 
-WINDOW = 32 * MIB
+WINDOW_BYTES = 32 * MIB
 """Bytes in flight per stream. Streams are ordered, so a lost packet delays all that follows."""
-WITHIN = 90.0
+TIMEOUT_SECONDS = 90.0
 """The peer may have to start a QEMU on a busy host before it responds."""
-REST: Final = "peers.rest"
+CONTINUATION_METHOD: Final = "peers.rest"
 """The method that fetches the remaining fragments of a long message."""
-LONG: Final = frozenset({"host.read", "vm.obstacles", "operation.call", "operation.stream"})
+COMPRESSED_METHODS: Final = frozenset(
+    {"host.read", "vm.obstacles", "operation.call", "operation.stream"}
+)
 """Only methods unknown to release 0.1.0, which cannot read compressed messages."""
-UNANSWERED: Final = 2.5
+MAX_SILENT_PINGS: Final = 2.5
 """Ping intervals of silence after which a peer counts as disconnected."""
-KINDS = {
+ERRORS_BY_CODE = {
     kind.code: kind
     for kind in vars(errors).values()
     if isinstance(kind, type) and issubclass(kind, VmError)
@@ -53,7 +55,7 @@ class Node(Record):
     name: str
 
 
-Answer = Callable[[str, JsonObject], Awaitable[JsonObject]]
+RequestHandler = Callable[[str, JsonObject], Awaitable[JsonObject]]
 """Handles a request, given the calling node's id."""
 
 
@@ -73,12 +75,12 @@ class Peers(Protocol):
         """Return all other known nodes."""
         ...
 
-    def sees(self) -> dict[str, float | None]:
+    def round_trips(self) -> dict[str, float | None]:
         """Return the round-trip time in seconds to each connected peer, by node id."""
         ...
 
-    async def ask(
-        self, node: str, method: str, body: JsonObject, *, within: float = WITHIN
+    async def request(
+        self, node: str, method: str, body: JsonObject, *, within: float = TIMEOUT_SECONDS
     ) -> JsonObject:
         """Send a request to a peer and return its response.
 
@@ -87,10 +89,10 @@ class Peers(Protocol):
         """
         ...
 
-    def answer(self, method: str, handler: Answer) -> None: ...
+    def register_handler(self, method: str, handler: RequestHandler) -> None: ...
 
     async def open_stream(
-        self, node: str, service: str, window_bytes: int = WINDOW
+        self, node: str, service: str, window_bytes: int = WINDOW_BYTES
     ) -> ByteStream: ...
 
     def serve_streams(self, service: str, handler: StreamHandler) -> None: ...
@@ -104,9 +106,9 @@ class NodePeers:
     def __init__(self, network: Network, dwcp: Dwcp | None) -> None:
         self._network = network
         self._dwcp = dwcp
-        self._fragments = Fragments(REST)
-        network.remove_handler(REST)
-        network.register_handler(REST, self._fragments.tell_rest)
+        self._fragments = Fragments(CONTINUATION_METHOD)
+        network.remove_handler(CONTINUATION_METHOD)
+        network.register_handler(CONTINUATION_METHOD, self._fragments.serve_fragment)
 
     async def find(self, reference: str) -> Node:
         try:
@@ -123,12 +125,14 @@ class NodePeers:
         names = {node["node_id"]: node["name"] for node in self._network.nodes()}
         return Node(session.node_id, names.get(session.node_id) or session.node_id[:8])
 
-    async def ask(
-        self, node: str, method: str, body: JsonObject, *, within: float = WITHIN
+    async def request(
+        self, node: str, method: str, body: JsonObject, *, within: float = TIMEOUT_SECONDS
     ) -> JsonObject:
         session = self._network.session(node) or await self._network.reach(node)
         try:
-            said = await session.request(method, self._packed(session, method, body), within=within)
+            response = await session.request(
+                method, self._encode(session, method, body), within=within
+            )
         except RequestFailedError as exc:
             if exc.status == STATUS_UNKNOWN_METHOD:
                 raise UnknownRequestError(
@@ -137,31 +141,36 @@ class NodePeers:
                     remedy="upgrade the peer, or retry in a moment",
                 ) from exc
             raise
-        return raised(peer_messages.decode(await self._fragments.whole(session, said, within)))
+        return unwrap_response(
+            peer_messages.decode(await self._fragments.reassemble(session, response, within))
+        )
 
-    def _packed(self, session: PeerSession, method: str, content: JsonObject) -> bytes:
+    def _encode(self, session: PeerSession, method: str, content: JsonObject) -> bytes:
         message = json.dumps(content).encode()
-        if method in LONG or len(message) > room(session):
+        if method in COMPRESSED_METHODS or len(message) > max_fragment_bytes(session):
             message = peer_messages.encode(content)
-        return self._fragments.first(session, message)
+        return self._fragments.split(session, message)
 
-    def answer(self, method: str, handler: Answer) -> None:
+    def register_handler(self, method: str, handler: RequestHandler) -> None:
         async def serve(session: PeerSession, body: bytes) -> bytes:
-            asked = peer_messages.decode(await self._fragments.whole(session, body, WITHIN))
-            said = await answered(handler, session.node_id, asked)
-            return self._packed(session, method, said)
+            request = peer_messages.decode(
+                await self._fragments.reassemble(session, body, TIMEOUT_SECONDS)
+            )
+            response = await call_handler(handler, session.node_id, request)
+            return self._encode(session, method, response)
 
         # The component may be restarted while the node runs.
         self._network.remove_handler(method)
         self._network.register_handler(method, serve)
 
-    def sees(self) -> dict[str, float | None]:
+    def round_trips(self) -> dict[str, float | None]:
         now = trio.current_time()
         return {
-            session.node_id: session.machine.link.round_trip.smoothed
+            session.node_id: session.protocol.link.round_trip.smoothed
             for session in self._network.sessions()
             # A host that lost power does not close its sessions.
-            if session.machine.silent_for(now) < UNANSWERED * session.machine.local.ping_interval
+            if session.protocol.idle_seconds(now)
+            < MAX_SILENT_PINGS * session.protocol.local.ping_interval
         }
 
     def all(self) -> list[Node]:
@@ -170,10 +179,12 @@ class NodePeers:
             for node in self._network.nodes()[1:]
         ]
 
-    async def open_stream(self, node: str, service: str, window_bytes: int = WINDOW) -> ByteStream:
+    async def open_stream(
+        self, node: str, service: str, window_bytes: int = WINDOW_BYTES
+    ) -> ByteStream:
         stream = await self._transfers.streams.open(node, service, window_bytes=window_bytes)
         if self.pba is not None:
-            self.pba.attach(stream)
+            self.pba.attach_stream(stream)
         return stream
 
     @property
@@ -195,30 +206,30 @@ class NodePeers:
         return self._dwcp.transfers
 
 
-def short_window(round_trip: float | None) -> int:
+def memory_window_bytes(round_trip: float | None) -> int:
     """Return the stream window for migrating RAM: just enough for 20 Gbit/s, to limit downtime."""
     if round_trip is None:
-        return WINDOW
-    return min(WINDOW, max(4, round(round_trip * 2.5e9 / MIB)) * MIB)
+        return WINDOW_BYTES
+    return min(WINDOW_BYTES, max(4, round(round_trip * 2.5e9 / MIB)) * MIB)
 
 
-async def answered(handler: Answer, node: str, body: JsonObject) -> JsonObject:
+async def call_handler(handler: RequestHandler, node: str, body: JsonObject) -> JsonObject:
     """Call *handler* and wrap its response or error for :func:`unwrap_response` on the peer."""
     try:
         return {"answer": await handler(node, body)}
     except NovaCronError as exc:
-        return {"error": told(exc)}
+        return {"error": encode_error(exc)}
 
 
-def told(exc: NovaCronError) -> JsonObject:
+def encode_error(exc: NovaCronError) -> JsonObject:
     return {"code": exc.code, "what": exc.what, "why": exc.why, "remedy": exc.remedy}
 
 
-def raised(said: JsonObject) -> JsonObject:
+def unwrap_response(response: JsonObject) -> JsonObject:
     """Return the result in a peer's response, or raise the VmError that it carries."""
-    if "error" in said:
-        error = said["error"]
-        kind = KINDS.get(error["code"], VmError)
+    if "error" in response:
+        error = response["error"]
+        kind = ERRORS_BY_CODE.get(error["code"], VmError)
         raise kind(error["what"], why=error["why"], remedy=error["remedy"])
-    result: JsonObject = said["answer"]
+    result: JsonObject = response["answer"]
     return result

@@ -52,7 +52,7 @@ class PublishedPort(Request):
         return Publish(**self.model_dump())
 
 
-def _type(one: Declaration) -> Any:
+def _field_type(one: Declaration) -> Any:
     if one.setting.item_limits is None:
         return one.type
     item: Any = Annotated[get_args(one.type)[0], Field(**one.setting.item_limits)]
@@ -63,7 +63,7 @@ def _field(one: Declaration, default: object, description: str) -> Any:
     return Field(default, description=description, **one.setting.limits)
 
 
-def _automatic(name: str, choice: str) -> Any:
+def _auto_field(name: str, choice: str) -> Any:
     """Return the field of a setting that the node chooses for a new VM unless it is given."""
     one = SETTINGS[name]
     return _field(one, None, f"{one.setting.description} Null: {choice}.")
@@ -81,7 +81,7 @@ else:
         "_NewSettings",
         __base__=Request,
         **{
-            name: (_type(one), _field(one, one.default, one.setting.description))
+            name: (_field_type(one), _field(one, one.default, one.setting.description))
             for name, one in SETTINGS.items()
         },
     )
@@ -89,7 +89,7 @@ else:
         "_ChangedSettings",
         __base__=OfVm,
         **{
-            name: (_type(one) | None, _field(one, None, one.setting.in_edit))
+            name: (_field_type(one) | None, _field(one, None, one.setting.in_edit))
             for name, one in SETTINGS.items()
             if one.setting.editable
         },
@@ -119,10 +119,10 @@ class CreateVm(_NewSettings):
     iso: ImageReference | None = Field(
         None, description="ISO to install from: an image of kind iso."
     )
-    display: Literal["none", "vnc"] | None = _automatic(
+    display: Literal["none", "vnc"] | None = _auto_field(
         "display", "vnc with an ISO, otherwise none"
     )  # type: ignore[assignment]
-    cpu_model: str | None = _automatic("cpu_model", "auto")  # type: ignore[assignment]
+    cpu_model: str | None = _auto_field("cpu_model", "auto")  # type: ignore[assignment]
     ssh_keys: tuple[Annotated[str, Field(max_length=16384)], ...] = Field(
         (), max_length=64, description="SSH public keys that cloud-init installs in the guest."
     )

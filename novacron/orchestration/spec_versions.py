@@ -22,7 +22,7 @@ def serve_spec_version(peers: Peers) -> None:
     SPEC_VERSION_CALL.serve(peers, respond)
 
 
-async def check_node_holds(peers: Peers, node: Node, vm: Vm, what: str) -> None:
+async def check_spec_supported(peers: Peers, node: Node, vm: Vm, what: str) -> None:
     """Check that the release on *node* supports every setting that *vm* uses.
 
     *what* is the error summary, such as "cannot migrate web". Raises VmUnavailableError,

@@ -11,9 +11,9 @@ from novacron.record import Record
 if TYPE_CHECKING:
     from novacron.placement.core import Fleet
 
-WORTH = 0.05
+MIN_GAIN = 0.05
 """The least that a migration must gain, as a share of a host's CPUs or memory."""
-RULE = 1.0
+ANTI_AFFINITY_GAIN = 1.0
 
 
 class Placed(Record):
@@ -37,31 +37,33 @@ class Step(Record):
 
 
 def best_step(
-    fleet: Fleet, machines: Sequence[Placed], without: Collection[tuple[str, str]] = ()
+    fleet: Fleet, vms: Sequence[Placed], without: Collection[tuple[str, str]] = ()
 ) -> Step | None:
     """Return the migration with the most gain (the smallest VM on a tie), if any is worthwhile.
 
     *without* holds the excluded pairs of VM name and host id.
     """
     best: Step | None = None
-    for placed in machines:
-        step = _step(fleet, placed, {host for name, host in without if name == placed.need.name})
-        if step is not None and (best is None or _rank(step) > _rank(best)):
+    for placed in vms:
+        step = _best_step_for_vm(
+            fleet, placed, {host for name, host in without if name == placed.need.name}
+        )
+        if step is not None and (best is None or _step_sort_key(step) > _step_sort_key(best)):
             best = step
     return best
 
 
-def _rank(step: Step) -> tuple[float, float]:
+def _step_sort_key(step: Step) -> tuple[float, float]:
     return round(step.gain, 3), -sum(step.placed.need.amounts.values())
 
 
-def _step(fleet: Fleet, placed: Placed, without: Collection[str]) -> Step | None:
+def _best_step_for_vm(fleet: Fleet, placed: Placed, without: Collection[str]) -> Step | None:
     need, here = placed
     full = fleet.share(here)
-    fleet.take(need, here)
+    fleet.remove_vm(need, here)
     try:
-        unruly = fleet.shuns(need, here)
-        if full <= fleet.full and not unruly:
+        violates_rule = fleet.violates_anti_affinity(need, here)
+        if full <= fleet.full and not violates_rule:
             return None
         there = fleet.choose(need)
         if there is not None and fleet.hosts[there].id in without:
@@ -71,17 +73,17 @@ def _step(fleet: Fleet, placed: Placed, without: Collection[str]) -> Step | None
             return None
         before = (full, fleet.share(there))
         left = fleet.share(here)
-        fleet.put(need, there)
+        fleet.add_vm(need, there)
         after = (left, fleet.share(there))
-        fleet.take(need, there)
+        fleet.remove_vm(need, there)
     finally:
-        fleet.put(need, here)
-    gain = max(*before, fleet.full) - max(*after, fleet.full) + RULE * unruly
-    return Step(placed, there, gain, before, after) if gain >= WORTH else None
+        fleet.add_vm(need, here)
+    gain = max(*before, fleet.full) - max(*after, fleet.full) + ANTI_AFFINITY_GAIN * violates_rule
+    return Step(placed, there, gain, before, after) if gain >= MIN_GAIN else None
 
 
 def apply(fleet: Fleet, step: Step) -> Placed:
     """Apply a migration *step* to the fleet and return the VM's new placement."""
-    fleet.take(step.placed.need, step.placed.host)
-    fleet.put(step.placed.need, step.to)
+    fleet.remove_vm(step.placed.need, step.placed.host)
+    fleet.add_vm(step.placed.need, step.to)
     return step.placed._replace(host=step.to)

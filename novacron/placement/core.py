@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 
 from novacron.placement.hosts import CPUS, MEMORY, Demands, Host, Need
 from novacron.placement.lifetimes import Outlook
-from novacron.placement.rules import lacking, unfit
+from novacron.placement.rules import find_shortage, why_unfit
 from novacron.record import Record
 
 Column = NDArray[Any]
@@ -27,15 +27,15 @@ ORDER = "order"
 """The reason given when all terms are equal."""
 ONLY = "room"
 """The reason given when no other host fits."""
-GROUPS = 5
+FULLNESS_GROUPS = 5
 """Hosts are grouped by utilisation, and the first fit in the fullest group wins. That needs fewer
 hosts than first-fit or best-fit alone; see ``python -m bench place``."""
-STEPS = 100
+FULLNESS_STEPS = 100
 """Resolution for comparing overfull hosts, so that negligible differences decide nothing."""
-ROUNDING = 1e-6
+EPSILON = 1e-6
 EXCHANGE_BITS = 8e6
 """Assumed size of one exchange between related VMs: bandwidth may matter more than latency."""
-FAR = 1e6
+UNKNOWN_RTT_SECONDS = 1e6
 
 
 class Candidate(Record):
@@ -90,21 +90,23 @@ class Fleet:
         self.free = {
             name: self._column(host.free.get(name, -1.0) for host in self.hosts) for name in names
         }
-        self._part = {
-            CPUS: self._column(STEPS / max(host.cpus, 1e-9) for host in self.hosts),
-            MEMORY: self._column(STEPS / max(host.memory_bytes, 1e-9) for host in self.hosts),
+        self._steps_per_unit = {
+            CPUS: self._column(FULLNESS_STEPS / max(host.cpus, 1e-9) for host in self.hosts),
+            MEMORY: self._column(
+                FULLNESS_STEPS / max(host.memory_bytes, 1e-9) for host in self.hosts
+            ),
         }
         self.used = {
             CPUS: self._column(host.used_cpus for host in self.hosts),
             MEMORY: self._column(host.used_memory for host in self.hosts),
         }
         self._fit: dict[Demands, Column] = {}
-        self._at: dict[str, set[int]] = defaultdict(set)
-        self._shy: dict[str, set[tuple[int, str]]] = defaultdict(set)
+        self._hosts_by_vm: dict[str, set[int]] = defaultdict(set)
+        self._avoided_by: dict[str, set[tuple[int, str]]] = defaultdict(set)
         """By VM name: the host and name of each VM with an anti-affinity rule against it."""
         for index, host in enumerate(self.hosts):
-            for name, away in host.machines.items():
-                self._settle(name, away, index)
+            for name, away in host.vms.items():
+                self._index_affinity(name, away, index)
 
     def _column(self, values: Iterable[float]) -> Column:
         return numpy.fromiter(values, float, len(self.hosts))
@@ -113,22 +115,22 @@ class Fleet:
 
     def choose(self, need: Need) -> int | None:
         """Return the index of the best host for a VM, or None if none fits."""
-        left = self._fitting(need)
+        left = self._fitting_hosts(need)
         if not len(left) or not left[left.argmax()]:
             return None
-        if self._foresees(need):
+        if self._uses_lifetimes(need):
             # Fullness takes half of the time, and changes nothing if the best host is not too full.
             terms = (term for term in self._terms.values() if term is not Fleet.fullness)
-            best = self._best(need, left, terms)
+            best = self._cheapest_host(need, left, terms)
             if all(
                 (self.used[name][best] + need.amounts[name]) * part[best]
-                <= self.full * STEPS + ROUNDING
-                for name, part in self._part.items()
+                <= self.full * FULLNESS_STEPS + EPSILON
+                for name, part in self._steps_per_unit.items()
             ):
                 return best
-        return self._best(need, left, self._terms.values())
+        return self._cheapest_host(need, left, self._terms.values())
 
-    def _best(self, need: Need, left: Column, terms: Iterable[Term]) -> int:
+    def _cheapest_host(self, need: Need, left: Column, terms: Iterable[Term]) -> int:
         for term in terms:
             costs = term(self, need)
             if costs is not None:
@@ -139,7 +141,7 @@ class Fleet:
 
     def decide(self, need: Need) -> Decision:
         """Rank the hosts for a VM, and give the reason for each excluded host."""
-        fitting = self._fitting(need)
+        fitting = self._fitting_hosts(need)
         judged = {name: term(self, need) for name, term in self._terms.items()}
         costs = {name: column for name, column in judged.items() if column is not None}
         shares = self._shares(need)
@@ -149,49 +151,51 @@ class Fleet:
                 Candidate(
                     self.hosts[index],
                     {name: float(column[index]) for name, column in costs.items()},
-                    float(shares[index]) / STEPS,
+                    float(shares[index]) / FULLNESS_STEPS,
                 )
                 for index in numpy.lexsort((order, *reversed(costs.values())))
                 if fitting[index]
             ],
             {
-                host.id: self._obstacle(index, need)
+                host.id: self._exclusion_reason(index, need)
                 for index, host in enumerate(self.hosts)
                 if not fitting[index]
             },
         )
 
-    def _fitting(self, need: Need) -> Column:
+    def _fitting_hosts(self, need: Need) -> Column:
         """Return a mask of the hosts that can run the VM."""
         fitting = self._fit.get(need.demands)
         if fitting is None:
-            fitting = numpy.array([not unfit(host, need.demands) for host in self.hosts], bool)
+            fitting = numpy.array([not why_unfit(host, need.demands) for host in self.hosts], bool)
             self._fit[need.demands] = fitting
         for name, amount in need.amounts.items():
             if name not in self.free:
                 return numpy.zeros(len(self.hosts), bool)
             fitting = fitting & (self.free[name] >= amount)
-        if shunned := self._shunned(need):
+        if shunned := self._anti_affinity_conflicts(need):
             fitting = fitting.copy()
             fitting[list(shunned)] = False
         return fitting
 
-    def _obstacle(self, index: int, need: Need) -> str:
+    def _exclusion_reason(self, index: int, need: Need) -> str:
         return (
-            unfit(self.hosts[index], need.demands)
-            or self._shunned(need).get(index)
-            or lacking({name: column[index] for name, column in self.free.items()}, need.amounts)
+            why_unfit(self.hosts[index], need.demands)
+            or self._anti_affinity_conflicts(need).get(index)
+            or find_shortage(
+                {name: column[index] for name, column in self.free.items()}, need.amounts
+            )
         )
 
-    def _shunned(self, need: Need) -> dict[int, str]:
+    def _anti_affinity_conflicts(self, need: Need) -> dict[int, str]:
         """Return the hosts that anti-affinity rules exclude, each with the reason."""
         found: dict[int, str] = {}
         if not need.apart:
             return found
         for name in need.away:
-            for index in self._at.get(name, ()):
+            for index in self._hosts_by_vm.get(name, ()):
                 found[index] = f"{need.name} has an anti-affinity rule against {name} on this node"
-        for index, name in self._shy.get(need.name, ()):
+        for index, name in self._avoided_by.get(need.name, ()):
             found[index] = f"{name} on this node has an anti-affinity rule against {need.name}"
         return found
 
@@ -199,7 +203,7 @@ class Fleet:
 
     def distance(self, need: Need) -> Column | None:
         """Return each host's network delay, in seconds, to the VMs that this one should be near."""
-        places = [index for name in need.near for index in self._at.get(name, ())]
+        places = [index for name in need.near for index in self._hosts_by_vm.get(name, ())]
         if not places:
             return None
         found = numpy.zeros(len(self.hosts))
@@ -207,7 +211,9 @@ class Fleet:
             there = self.hosts[place]
             for index, host in enumerate(self.hosts):
                 if index != place:
-                    found[index] += host.links.get(there.id, there.links.get(host.id, FAR))
+                    found[index] += host.links.get(
+                        there.id, there.links.get(host.id, UNKNOWN_RTT_SECONDS)
+                    )
                     found[index] += EXCHANGE_BITS / min(host.link_bps, there.link_bps)
         return found
 
@@ -218,24 +224,28 @@ class Fleet:
         """
         share = self._shares(need)
         # In place: allocating a column per step would take half of a decision's time.
-        share -= self.full * STEPS + ROUNDING
-        room = numpy.zeros_like(share) if self._foresees(need) else share * (-GROUPS / STEPS)
+        share -= self.full * FULLNESS_STEPS + EPSILON
+        room = (
+            numpy.zeros_like(share)
+            if self._uses_lifetimes(need)
+            else share * (-FULLNESS_GROUPS / FULLNESS_STEPS)
+        )
         numpy.floor(room, out=room)
         numpy.ceil(share, out=share)
-        share *= GROUPS + 1
+        share *= FULLNESS_GROUPS + 1
         return numpy.maximum(share, room, out=share)
 
     def _shares(self, need: Need) -> Column:
         """Return each host's utilisation with the VM, in steps."""
-        share: Column = (self.used[CPUS] + need.amounts[CPUS]) * self._part[CPUS]
-        memory = (self.used[MEMORY] + need.amounts[MEMORY]) * self._part[MEMORY]
+        share: Column = (self.used[CPUS] + need.amounts[CPUS]) * self._steps_per_unit[CPUS]
+        memory = (self.used[MEMORY] + need.amounts[MEMORY]) * self._steps_per_unit[MEMORY]
         return numpy.maximum(share, memory, out=share)
 
     def lifetime(self, need: Need) -> Column | None:
         """Return how likely the VM alone is to keep each host in use; see :meth:`Outlook.costs`."""
         return self.outlook.costs(*need.life) if self.outlook and need.life else None
 
-    def _foresees(self, need: Need) -> bool:
+    def _uses_lifetimes(self, need: Need) -> bool:
         return self.outlook is not None and need.life is not None
 
     def fetching(self, need: Need) -> Column | None:
@@ -255,39 +265,40 @@ class Fleet:
     def share(self, index: int) -> float:
         """Return a host's CPU or memory utilisation, whichever is higher."""
         return float(
-            max(self.used[name][index] * part[index] for name, part in self._part.items()) / STEPS
+            max(self.used[name][index] * part[index] for name, part in self._steps_per_unit.items())
+            / FULLNESS_STEPS
         )
 
-    def shuns(self, need: Need, index: int) -> bool:
-        return index in self._shunned(need)
+    def violates_anti_affinity(self, need: Need, index: int) -> bool:
+        return index in self._anti_affinity_conflicts(need)
 
     # --- Accounting ----- --------------------------------------------------------------------------
 
-    def put(self, need: Need, index: int) -> None:
+    def add_vm(self, need: Need, index: int) -> None:
         """Account for a VM on the host with this index."""
-        self._count(need, index, 1)
-        self._settle(need.name, need.away, index)
+        self._adjust_usage(need, index, 1)
+        self._index_affinity(need.name, need.away, index)
         if self.outlook and need.life:
             self.outlook.put(*need.life, index)
 
-    def take(self, need: Need, index: int) -> None:
+    def remove_vm(self, need: Need, index: int) -> None:
         """Release a VM's resources on the host with this index."""
-        self._count(need, index, -1)
-        self._at[need.name].discard(index)
+        self._adjust_usage(need, index, -1)
+        self._hosts_by_vm[need.name].discard(index)
         for name in need.away:
-            self._shy[name].discard((index, need.name))
+            self._avoided_by[name].discard((index, need.name))
 
-    def _count(self, need: Need, index: int, sign: int) -> None:
+    def _adjust_usage(self, need: Need, index: int, sign: int) -> None:
         for name, amount in need.amounts.items():
             if name in self.free:
                 self.free[name][index] -= sign * amount
             if name in self.used:
                 self.used[name][index] += sign * amount
 
-    def _settle(self, machine: str, away: Iterable[str], index: int) -> None:
-        self._at[machine].add(index)
+    def _index_affinity(self, vm: str, away: Iterable[str], index: int) -> None:
+        self._hosts_by_vm[vm].add(index)
         for name in away:
-            self._shy[name].add((index, machine))
+            self._avoided_by[name].add((index, vm))
 
 
 TERMS: dict[str, Term] = {

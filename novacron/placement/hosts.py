@@ -37,7 +37,7 @@ class Host(Record):
     labels: Mapping[str, str] = {}
     data: Set[str] = frozenset()
     """Keys of the data available there; see :attr:`Need.data`."""
-    machines: Mapping[str, Set[str]] = {}
+    vms: Mapping[str, Set[str]] = {}
     """The anti-affinity names of each VM on the host, by VM name."""
     links: Mapping[str, float] = {}
     """Round-trip seconds to other hosts, by id."""

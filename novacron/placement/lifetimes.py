@@ -17,27 +17,27 @@ from novacron.record import Record
 
 Array = NDArray[Any]
 
-AGES = numpy.array([0.0, *(300.0 * 2**power for power in range(21))])
+AGES_SECONDS = numpy.array([0.0, *(300.0 * 2**power for power in range(21))])
 """Ages at which the hazard may change: five minutes to ten years."""
-WIDTHS = numpy.diff(AGES)
-SIZES = 5
+WIDTHS_SECONDS = numpy.diff(AGES_SECONDS)
+SIZE_CLASSES = 5
 """Doubling classes of vCPUs (from 1) and of memory per vCPU (from 0.5 GiB)."""
 RANKS = (1, 2, 4, 16, 64)
 """Lower bounds of the rank classes after the first."""
-KINDS = SIZES * SIZES * (len(RANKS) + 1)
-LEANING = 20.0
+KIND_COUNT = SIZE_CLASSES * SIZE_CLASSES * (len(RANKS) + 1)
+PRIOR_VMS = 20.0
 """Weight of the pooled curve in each kind's curve."""
-UNSEEN = 0.1
+PRIOR_HAZARD = 0.1
 """Hazard of an age interval that no VM has reached."""
 
 
 def kind_of(cpus: float, memory_bytes: float, rank: int) -> int:
     """Return a VM's survival curve index. *rank* counts the VMs of its series just before it."""
     size, memory = (
-        min(max(frexp(amount)[1] - 1, 0), SIZES - 1)
+        min(max(frexp(amount)[1] - 1, 0), SIZE_CLASSES - 1)
         for amount in (cpus, memory_bytes / max(cpus, 1) / 2**29)
     )
-    return (size * SIZES + memory) * (len(RANKS) + 1) + sum(rank >= least for least in RANKS)
+    return (size * SIZE_CLASSES + memory) * (len(RANKS) + 1) + sum(rank >= least for least in RANKS)
 
 
 class Lives(Record):
@@ -51,7 +51,7 @@ class Lives(Record):
     @classmethod
     def of(cls, rows: Sequence[Sequence[float]]) -> Lives:
         kinds, seconds, ended = numpy.array(rows, float).reshape(-1, 3).T
-        return cls(kinds.astype(int), seconds.clip(0, AGES[-1]), ended > 0)
+        return cls(kinds.astype(int), seconds.clip(0, AGES_SECONDS[-1]), ended > 0)
 
 
 class Curves:
@@ -63,24 +63,24 @@ class Curves:
 
     @classmethod
     def fit(cls, lives: Lives) -> Curves:
-        interval, part = _located(lives.seconds)
-        ends, last, exposure = numpy.zeros((3, KINDS, len(WIDTHS)))
+        interval, part = _locate_ages(lives.seconds)
+        ends, last, exposure = numpy.zeros((3, KIND_COUNT, len(WIDTHS_SECONDS)))
         for table, amounts in ((ends, lives.ended * 1.0), (last, 1.0), (exposure, part)):
             numpy.add.at(table, (lives.kinds, interval), amounts)
         exposure += last.sum(axis=1, keepdims=True) - last.cumsum(axis=1)
-        pooled = (ends.sum(axis=0) + UNSEEN) / (exposure.sum(axis=0) + 1)
-        return cls((ends + LEANING * pooled) / (exposure + LEANING))
+        pooled = (ends.sum(axis=0) + PRIOR_HAZARD) / (exposure.sum(axis=0) + 1)
+        return cls((ends + PRIOR_VMS * pooled) / (exposure + PRIOR_VMS))
 
     @classmethod
     def ageless(cls, lives: Lives) -> Curves:
         """Fit the baseline: one constant hazard, regardless of kind and age."""
-        rate = (lives.ended.sum() + UNSEEN) / (lives.seconds.sum() + AGES[1])
-        return cls(numpy.tile(rate * WIDTHS, (KINDS, 1)))
+        rate = (lives.ended.sum() + PRIOR_HAZARD) / (lives.seconds.sum() + AGES_SECONDS[1])
+        return cls(numpy.tile(rate * WIDTHS_SECONDS, (KIND_COUNT, 1)))
 
     @classmethod
     def from_arrays(cls, arrays: Mapping[str, Array]) -> Curves:
         """Load survival curves from stored arrays. Raises ValueError if they are invalid."""
-        if "hazards" not in arrays or arrays["hazards"].shape != (KINDS, len(WIDTHS)):
+        if "hazards" not in arrays or arrays["hazards"].shape != (KIND_COUNT, len(WIDTHS_SECONDS)):
             raise ValueError("the model has no survival curves for this release")
         return cls(arrays["hazards"].astype(float))
 
@@ -89,40 +89,44 @@ class Curves:
 
     def check(self) -> None:
         """Validate the curves with a test prediction. Raises ValueError."""
-        chances = self.survival(numpy.arange(KINDS), numpy.zeros(KINDS), AGES)
+        chances = self.survival(numpy.arange(KIND_COUNT), numpy.zeros(KIND_COUNT), AGES_SECONDS)
         if not ((self._hazards > 0).all() and numpy.isfinite(chances).all()):
             raise ValueError("the test prediction is not a decreasing curve")
 
     def survival(self, kinds: Array, ages: Array, ahead: Array) -> Array:
         """Return each VM's probability of still existing so many seconds *ahead*."""
         kinds, ages = kinds[:, None], ages[:, None].clip(0)
-        found: Array = numpy.exp(self._until(kinds, ages) - self._until(kinds, ages + ahead))
+        found: Array = numpy.exp(
+            self._cumulative_hazard(kinds, ages) - self._cumulative_hazard(kinds, ages + ahead)
+        )
         return found
 
     def loss(self, lives: Lives) -> float:
         """Return the mean negative log-likelihood of the observed lifetimes."""
-        at = (lives.kinds, _located(lives.seconds)[0])
+        at = (lives.kinds, _locate_ages(lives.seconds)[0])
         ending = self._before[at] - numpy.log(-numpy.expm1(-self._hazards[at]))
-        living = self._until(lives.kinds, lives.seconds)
+        living = self._cumulative_hazard(lives.kinds, lives.seconds)
         return float(numpy.where(lives.ended, ending, living).mean())
 
-    def _until(self, kinds: Array, seconds: Array) -> Array:
-        interval, part = _located(seconds)
+    def _cumulative_hazard(self, kinds: Array, seconds: Array) -> Array:
+        interval, part = _locate_ages(seconds)
         found: Array = self._before[kinds, interval] + self._hazards[kinds, interval] * part
         return found
 
 
-def _located(seconds: Array) -> tuple[Array, Array]:
+def _locate_ages(seconds: Array) -> tuple[Array, Array]:
     """Return each age's interval index and the elapsed fraction of that interval."""
-    interval = numpy.searchsorted(AGES[1:-1], seconds)
-    return interval, (seconds - AGES[interval]) / WIDTHS[interval]
+    interval = numpy.searchsorted(AGES_SECONDS[1:-1], seconds)
+    return interval, (seconds - AGES_SECONDS[interval]) / WIDTHS_SECONDS[interval]
 
 
-AHEAD = numpy.array([0.0, *(900.0 * 2**power for power in range(8))])
+HORIZONS_SECONDS = numpy.array([0.0, *(900.0 * 2**power for power in range(8))])
 """When a host may be empty: now, and in 15 minutes to 32 hours."""
-STEPS = 300
+PROBABILITY_STEPS = 300
 """Hosts within one step are filled in order, which keeps the last ones empty."""
-WEIGHTS = STEPS * AHEAD**2 / (AHEAD**2).sum() + (AHEAD == 0)
+WEIGHTS = PROBABILITY_STEPS * HORIZONS_SECONDS**2 / (HORIZONS_SECONDS**2).sum() + (
+    HORIZONS_SECONDS == 0
+)
 """Late horizons weigh most: a host that empties soon is refilled. Empty hosts cost a step more."""
 
 
@@ -133,22 +137,28 @@ class Outlook:
         self, curves: Curves, hosts: int, kinds: Array, ages: Array, places: Array
     ) -> None:
         self._curves = curves
-        self._new = curves.survival(numpy.arange(KINDS), numpy.zeros(KINDS), AHEAD)
-        self._empty = numpy.ones((len(AHEAD), hosts))
-        for row, living in zip(self._empty, curves.survival(kinds, ages, AHEAD).T, strict=True):
+        self._new = curves.survival(
+            numpy.arange(KIND_COUNT), numpy.zeros(KIND_COUNT), HORIZONS_SECONDS
+        )
+        self._empty = numpy.ones((len(HORIZONS_SECONDS), hosts))
+        for row, living in zip(
+            self._empty, curves.survival(kinds, ages, HORIZONS_SECONDS).T, strict=True
+        ):
             numpy.multiply.at(row, places, 1 - living)
 
     def costs(self, kind: int, age: float) -> Array:
         """Return each host's probability, in steps, of being kept in use by this VM alone."""
-        found: Array = numpy.floor(numpy.dot(self._living(kind, age) * WEIGHTS, self._empty))
+        found: Array = numpy.floor(
+            numpy.dot(self._survival_at_horizons(kind, age) * WEIGHTS, self._empty)
+        )
         return found
 
     def put(self, kind: int, age: float, place: int) -> None:
-        self._empty[:, place] *= 1 - self._living(kind, age)
+        self._empty[:, place] *= 1 - self._survival_at_horizons(kind, age)
 
-    def _living(self, kind: int, age: float) -> Array:
+    def _survival_at_horizons(self, kind: int, age: float) -> Array:
         found: Array = (
-            self._curves.survival(numpy.array([kind]), numpy.array([age]), AHEAD)[0]
+            self._curves.survival(numpy.array([kind]), numpy.array([age]), HORIZONS_SECONDS)[0]
             if age
             else self._new[kind]
         )

@@ -27,7 +27,7 @@ AUTO = "auto"
 
 def highest_model(hosts: Iterable[Set[str]]) -> str:
     """Return QEMU's ``-cpu`` for the best CPU that all *hosts* (feature sets) support."""
-    everywhere = _everywhere(hosts)
+    everywhere = _common_features(hosts)
     level = next(one for one in NAMED_LEVELS.values() if everywhere.issuperset(one))
     return _with_mitigations(level, everywhere)
 
@@ -40,7 +40,7 @@ def expand_model(model: str, hosts: Iterable[Set[str]]) -> str:
     if name == AUTO:
         expanded = highest_model(hosts)
     elif name in NAMED_LEVELS:
-        expanded = _with_mitigations(NAMED_LEVELS[name], _everywhere(hosts))
+        expanded = _with_mitigations(NAMED_LEVELS[name], _common_features(hosts))
     else:
         return model
     # In QEMU +flag overrides flag=off, but the operator's flags must win.
@@ -59,7 +59,7 @@ def features(model: str) -> frozenset[str]:
     return frozenset(part[1:] for part in model.split(",") if part.startswith("+"))
 
 
-def _everywhere(hosts: Iterable[Set[str]]) -> set[str]:
+def _common_features(hosts: Iterable[Set[str]]) -> set[str]:
     return set.intersection(*map(set, hosts), {*LEVELS[0], *MITIGATIONS})
 
 

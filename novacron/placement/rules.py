@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host
-from novacron.text import readable
+from novacron.text import format_size
 
 
-def unfit(host: Host, demands: Demands) -> str:
+def why_unfit(host: Host, demands: Demands) -> str:
     """Return why *host* violates a VM's constraints, or an empty string."""
     if demands.on and demands.on not in (host.id, host.name):
         return "the VM is tied to another node"
@@ -24,22 +24,20 @@ def unfit(host: Host, demands: Demands) -> str:
     return ""
 
 
-def lacking(free: Mapping[str, float], amounts: Mapping[str, float]) -> str:
+def find_shortage(free: Mapping[str, float], amounts: Mapping[str, float]) -> str:
     """Describe the first resource in *amounts* that exceeds *free*, or return an empty string."""
     for name, amount in amounts.items():
         left = free.get(name, -1.0)
         if left < amount:
-            return _short(name, amount, left)
+            return _describe_shortage(name, amount, left)
     return ""
 
 
-def _short(name: str, amount: float, left: float) -> str:
+def _describe_shortage(name: str, amount: float, left: float) -> str:
     if name == CPUS:
         return f"not enough vCPUs: {amount:g} needed, {max(left, 0):g} free"
     if name == MEMORY:
-        return (
-            f"not enough memory: {readable(int(amount))} needed, {readable(max(int(left), 0))} free"
-        )
+        return f"not enough memory: {format_size(int(amount))} needed, {format_size(max(int(left), 0))} free"
     if name == NETWORK:
         return (
             f"not enough bandwidth: {amount / 1e6:.4g} Mbit/s needed, {max(left, 0) / 1e6:.4g} free"
@@ -47,4 +45,6 @@ def _short(name: str, amount: float, left: float) -> str:
     pool = name.partition(":")[2]
     if left < 0:
         return f"the node has no pool {pool}"
-    return f"pool {pool} is too full: {readable(int(amount))} needed, {readable(int(left))} free"
+    return (
+        f"pool {pool} is too full: {format_size(int(amount))} needed, {format_size(int(left))} free"
+    )

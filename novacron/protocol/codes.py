@@ -7,8 +7,8 @@ from typing import ClassVar
 
 from novacron.errors import LocalProtocolError, NetworkError, RemoteProtocolError
 
-PROTOCOL_MINIMUM = 1
-PROTOCOL_MAXIMUM = 1
+MIN_PROTOCOL_VERSION = 1
+MAX_PROTOCOL_VERSION = 1
 """The frame header has its own ``FRAMING_VERSION``, so that every version can read a Hello."""
 
 FEATURE_REQUESTS = 1 << 0
@@ -20,7 +20,7 @@ FEATURE_NAMES: dict[int, str] = {0: "requests", 1: "traces"}
 """Feature names by bit number."""
 
 
-def feature_list(bits: int) -> str:
+def format_features(bits: int) -> str:
     """Format the feature *bits* as names, using the bit number for unknown ones."""
     names = [
         FEATURE_NAMES.get(bit, f"bit {bit}") for bit in range(bits.bit_length()) if bits >> bit & 1

@@ -35,7 +35,7 @@ payload costs up to 64 times its size."""
 MAX_TEXT_BYTES: Final = 65536
 """Per string. Byte strings are only copied, so the frame limit is enough for them."""
 
-ABSOLUTE_MAX_PAYLOAD: Final = 64 * 1024 * 1024
+MAX_PAYLOAD_BYTES: Final = 64 * 1024 * 1024
 """The upper bound for any announced limit."""
 
 
@@ -46,7 +46,7 @@ class Frame(Record):
     payload: bytes
 
 
-def encode_frame(type: int, payload: bytes, *, max_payload: int = ABSOLUTE_MAX_PAYLOAD) -> bytes:
+def encode_frame(type: int, payload: bytes, *, max_payload: int = MAX_PAYLOAD_BYTES) -> bytes:
     """Prepend a frame header; raise MisuseError if *payload* exceeds *max_payload* bytes."""
     if len(payload) > max_payload:
         raise MisuseError(
@@ -71,7 +71,7 @@ class FrameDecoder:
         self._buffer = bytearray()
 
     @property
-    def buffered(self) -> int:
+    def buffered_bytes(self) -> int:
         return len(self._buffer)
 
     def feed(self, data: bytes | bytearray | memoryview) -> None:
@@ -86,11 +86,11 @@ class FrameDecoder:
         if len(buffer) < HEADER_BYTES:
             # Reject a wrong first byte at once: a peer speaking another protocol may wait for us.
             if buffer and not MAGIC.startswith(bytes(buffer[: len(MAGIC)])):
-                raise _not_a_frame()
+                raise _bad_magic_error()
             return None
         magic, version, kind, flags, length = _FIELDS.unpack_from(buffer)
         if magic != MAGIC:
-            raise _not_a_frame()
+            raise _bad_magic_error()
         (checksum,) = _CHECKSUM.unpack_from(buffer, _FIELDS.size)
         if checksum != crc32(memoryview(buffer)[: _FIELDS.size]):
             raise ViolationError(ErrorCode.FRAMING, "frame header checksum mismatch")
@@ -116,7 +116,7 @@ class FrameDecoder:
         return Frame(kind, payload)
 
 
-def _not_a_frame() -> ViolationError:
+def _bad_magic_error() -> ViolationError:
     return ViolationError(
         ErrorCode.FRAMING,
         "the peer does not speak the NovaCron peer protocol",
@@ -153,7 +153,7 @@ def decode_payload(payload: bytes) -> Any:
             payload,
             raw=False,
             strict_map_key=True,
-            object_pairs_hook=_distinct,
+            object_pairs_hook=_dict_with_unique_keys,
             max_ext_len=0,
             max_str_len=MAX_TEXT_BYTES,
             max_array_len=MAX_ITEMS,
@@ -161,16 +161,16 @@ def decode_payload(payload: bytes) -> Any:
         )
     except (ValueError, TypeError, RecursionError, msgpack.UnpackException) as exc:
         raise ViolationError(
-            ErrorCode.ENCODING, "a payload is not valid msgpack", why=_reason(exc)
+            ErrorCode.ENCODING, "a payload is not valid msgpack", why=_describe_decode_error(exc)
         ) from exc
 
 
-def _reason(exc: Exception) -> str:
+def _describe_decode_error(exc: Exception) -> str:
     # UnicodeDecodeError's own text would repeat the peer's bytes into our log.
     return "a string is not UTF-8" if isinstance(exc, UnicodeDecodeError) else str(exc)
 
 
-def _distinct(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _dict_with_unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     result = dict(pairs)
     if len(result) != len(pairs):
         raise ValueError("a map has a duplicate key")
@@ -216,7 +216,7 @@ def _check_limits(payload: bytes) -> None:
         if items > MAX_ITEMS:
             raise ViolationError(ErrorCode.LIMIT, f"a payload holds more than {MAX_ITEMS} values")
         if position >= end:
-            raise _cut_short()
+            raise _truncated_error()
         size_bytes, size, category = _SHAPES[payload[position]]
         position += 1
         if category == _FORBIDDEN:
@@ -225,7 +225,7 @@ def _check_limits(payload: bytes) -> None:
             )
         if size_bytes:
             if position + size_bytes > end:
-                raise _cut_short()
+                raise _truncated_error()
             size = int.from_bytes(payload[position : position + size_bytes], "big")
             position += size_bytes
         if is_map[-1] and not left % 2 and category != _TEXT:
@@ -242,10 +242,10 @@ def _check_limits(payload: bytes) -> None:
             raise ViolationError(ErrorCode.LIMIT, f"a string is longer than {MAX_TEXT_BYTES} bytes")
         position += size
         if position > end:
-            raise _cut_short()
+            raise _truncated_error()
     if position != end:
         raise ViolationError(ErrorCode.ENCODING, "a payload has trailing bytes")
 
 
-def _cut_short() -> ViolationError:
+def _truncated_error() -> ViolationError:
     return ViolationError(ErrorCode.ENCODING, "a payload is truncated")

@@ -11,13 +11,13 @@ from typing import Final
 
 from novacron.record import Record
 
-CLOCK_GRANULARITY: Final = 0.001
+CLOCK_GRANULARITY_SECONDS: Final = 0.001
 """G in RFC 6298."""
-MIN_TIMEOUT: Final = 1.0
+MIN_RTO_SECONDS: Final = 1.0
 """RFC 6298 (2.4)."""
-MAX_TIMEOUT: Final = 60.0
+MAX_RTO_SECONDS: Final = 60.0
 """RFC 6298 (2.5)."""
-LOSS_WINDOW: Final = 128
+LOSS_WINDOW_PINGS: Final = 128
 """About ten minutes at the default interval; sets the resolution of the loss figure."""
 
 
@@ -28,7 +28,7 @@ class RoundTrip:
         self.minimum: float | None = None
         self.smoothed: float | None = None
         self.variation: float | None = None
-        self.timeout = MIN_TIMEOUT
+        self.timeout = MIN_RTO_SECONDS
 
     def sample(self, seconds: float) -> None:
         if self.smoothed is None or self.variation is None:
@@ -39,8 +39,8 @@ class RoundTrip:
             self.variation += (abs(self.smoothed - seconds) - self.variation) / 4
             self.smoothed += (seconds - self.smoothed) / 8
         self.minimum = seconds if self.minimum is None else min(self.minimum, seconds)
-        timeout = self.smoothed + max(CLOCK_GRANULARITY, 4 * self.variation)
-        self.timeout = min(max(timeout, MIN_TIMEOUT), MAX_TIMEOUT)
+        timeout = self.smoothed + max(CLOCK_GRANULARITY_SECONDS, 4 * self.variation)
+        self.timeout = min(max(timeout, MIN_RTO_SECONDS), MAX_RTO_SECONDS)
 
 
 class Jitter:
@@ -69,7 +69,7 @@ class LinkStatistics(Record):
     clock_offset: float | None
 
 
-class _Sent:
+class _SentPing:
     def __init__(self, sequence: int, at: float) -> None:
         self.sequence = sequence
         self.at = at
@@ -83,11 +83,11 @@ class Link:
         self.round_trip = RoundTrip()
         self.jitter = Jitter()
         self.samples = 0
-        self._window: deque[_Sent] = deque(maxlen=LOSS_WINDOW)
+        self._window: deque[_SentPing] = deque(maxlen=LOSS_WINDOW_PINGS)
         self._clock_offset: float | None = None
 
     def ping_sent(self, sequence: int, now: float) -> None:
-        self._window.append(_Sent(sequence, now))
+        self._window.append(_SentPing(sequence, now))
 
     def pong_received(self, sequence: int, now: float) -> float | None:
         """Record a pong and return the round trip in seconds, or None if no ping matches."""
@@ -105,7 +105,7 @@ class Link:
         self.jitter.sample(seconds)
         return seconds
 
-    def clock_seen(self, sent_ns: int, remote_ns: int, received_ns: int) -> None:
+    def update_clock_offset(self, sent_ns: int, remote_ns: int, received_ns: int) -> None:
         """Estimate the peer's clock offset, assuming it read its clock half-way (RFC 5905)."""
         self._clock_offset = (remote_ns - (sent_ns + received_ns) / 2) / 1e9
 

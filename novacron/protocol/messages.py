@@ -12,7 +12,7 @@ from typing import Annotated, Any, ClassVar
 
 from novacron.protocol.codes import ErrorCode, MisuseError, ViolationError
 from novacron.protocol.frames import (
-    ABSOLUTE_MAX_PAYLOAD,
+    MAX_PAYLOAD_BYTES,
     Frame,
     decode_payload,
     encode_frame,
@@ -26,7 +26,7 @@ Check = Callable[[Any], str]
 """Returns what is wrong with a value, or an empty string."""
 
 
-def _unsigned(bits: int, minimum: int = 0) -> Check:
+def _unsigned_check(bits: int, minimum: int = 0) -> Check:
     top = (1 << bits) - 1
 
     def check(value: Any) -> str:
@@ -37,7 +37,7 @@ def _unsigned(bits: int, minimum: int = 0) -> Check:
     return check
 
 
-def _text(max_bytes: int) -> Check:
+def _text_check(max_bytes: int) -> Check:
     def check(value: Any) -> str:
         # surrogateescape'd text cannot be encoded; it counts as too long rather than raising.
         if type(value) is str and len(value.encode("utf-8", "replace")) <= max_bytes:
@@ -47,14 +47,14 @@ def _text(max_bytes: int) -> Check:
     return check
 
 
-def _binary(value: Any) -> str:
+def _check_binary(value: Any) -> str:
     return "" if type(value) is bytes else "must be a byte string"
 
 
 _HEX = frozenset("0123456789abcdef")
 
 
-def _node_id(value: Any) -> str:
+def _check_node_id(value: Any) -> str:
     if type(value) is str and len(value) == 36:
         parts = value.split("-")
         if [len(part) for part in parts] == [8, 4, 4, 4, 12] and _HEX.issuperset("".join(parts)):
@@ -63,20 +63,20 @@ def _node_id(value: Any) -> str:
 
 
 # The types of fields, each with the check that both sender and receiver apply.
-Version = Annotated[int, _unsigned(8, 1)]
-U16 = Annotated[int, _unsigned(16)]
-U32 = Annotated[int, _unsigned(32)]
-U63 = Annotated[int, _unsigned(63)]
-U64 = Annotated[int, _unsigned(64)]
-FrameLimit = Annotated[int, _unsigned(32, 1024)]
-RequestLimit = Annotated[int, _unsigned(16, 1)]
-Uuid = Annotated[str, _node_id]
-Method = Annotated[str, _text(MAX_METHOD_BYTES)]
-Text64 = Annotated[str, _text(64)]
-Text256 = Annotated[str, _text(256)]
-Text300 = Annotated[str, _text(300)]
-Text512 = Annotated[str, _text(512)]
-Binary = Annotated[bytes, _binary]
+Version = Annotated[int, _unsigned_check(8, 1)]
+U16 = Annotated[int, _unsigned_check(16)]
+U32 = Annotated[int, _unsigned_check(32)]
+U63 = Annotated[int, _unsigned_check(63)]
+U64 = Annotated[int, _unsigned_check(64)]
+FrameLimit = Annotated[int, _unsigned_check(32, 1024)]
+RequestLimit = Annotated[int, _unsigned_check(16, 1)]
+Uuid = Annotated[str, _check_node_id]
+Method = Annotated[str, _text_check(MAX_METHOD_BYTES)]
+Text64 = Annotated[str, _text_check(64)]
+Text256 = Annotated[str, _text_check(256)]
+Text300 = Annotated[str, _text_check(300)]
+Text512 = Annotated[str, _text_check(512)]
+Binary = Annotated[bytes, _check_binary]
 
 
 class Message(Record):
@@ -210,7 +210,7 @@ MESSAGES = tuple(Message.__subclasses__())
 _BY_TYPE: dict[int, type[Message]] = {message.type: message for message in MESSAGES}
 
 
-def encode(message: Message, *, max_payload: int = ABSOLUTE_MAX_PAYLOAD) -> bytes:
+def encode(message: Message, *, max_payload: int = MAX_PAYLOAD_BYTES) -> bytes:
     """Encode *message* as a frame; raise MisuseError if it is invalid or too large."""
     kind = type(message)
     fields = {}

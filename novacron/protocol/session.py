@@ -16,12 +16,12 @@ from typing import Final
 
 from novacron.protocol.codes import (
     FEATURE_REQUESTS,
-    PROTOCOL_MAXIMUM,
-    PROTOCOL_MINIMUM,
+    MAX_PROTOCOL_VERSION,
+    MIN_PROTOCOL_VERSION,
     ErrorCode,
     MisuseError,
     ViolationError,
-    feature_list,
+    format_features,
 )
 from novacron.protocol.events import (
     Closed,
@@ -52,10 +52,10 @@ from novacron.protocol.messages import (
 from novacron.protocol.states import ENDED, HANDSHAKE, RECEIVE, SEND, SETTLED, Role, State
 from novacron.record import Record
 
-HANDSHAKE_MAX_PAYLOAD: Final = 4096
+MAX_HANDSHAKE_BYTES: Final = 4096
 """The largest possible Hello is under 800 bytes."""
-MIN_PING_INTERVAL: Final = 0.05
-MAX_EXTRA_PINGS: Final = 20
+MIN_PING_INTERVAL_SECONDS: Final = 0.05
+MAX_BURST_PINGS: Final = 20
 """One second's worth at the minimum interval."""
 MAX_PINGS_PER_SECOND: Final = 100
 """Five times the permitted rate. A flood is a violation, since replying costs more than pinging."""
@@ -74,8 +74,8 @@ class LocalParty(Record):
     handshake_timeout: float = 10.0
     idle_timeout: float = 60.0
     ping_interval: float = 5.0
-    minimum_version: int = PROTOCOL_MINIMUM
-    maximum_version: int = PROTOCOL_MAXIMUM
+    minimum_version: int = MIN_PROTOCOL_VERSION
+    maximum_version: int = MAX_PROTOCOL_VERSION
 
 
 class SessionMachine:
@@ -104,45 +104,45 @@ class SessionMachine:
         self.link = Link()
         self._certified_id = certified_id
         self._wall_clock_ns = wall_clock_ns
-        self._decoder = FrameDecoder(HANDSHAKE_MAX_PAYLOAD)
+        self._decoder = FrameDecoder(MAX_HANDSHAKE_BYTES)
         self._handshake_deadline = now + local.handshake_timeout
         self._last_frame = now
         self._next_ping = now
         self._last_ping = -math.inf
-        self._ping_interval = max(local.ping_interval, MIN_PING_INTERVAL)
+        self._ping_interval = max(local.ping_interval, MIN_PING_INTERVAL_SECONDS)
         self._ping_sequence = 0
         self._extra_pings = 0
-        self._extra_interval = MIN_PING_INTERVAL
+        self._extra_interval = MIN_PING_INTERVAL_SECONDS
         self._ping_window = now
         self._pings_in_window = 0
         self._next_request = 0
-        self.asked: set[int] = set()
+        self.outgoing_ids: set[int] = set()
         """Ids of our requests that the peer has not answered yet."""
-        self.owed: set[int] = set()
+        self.incoming_ids: set[int] = set()
         """Ids of the peer's requests that we have not answered yet."""
 
     # Sending ----------------------------------------------------------------------------------
 
     def start(self) -> bytes:
         """Return the initiator's Hello; raise MisuseError on an acceptor or a second call."""
-        return self.send(Hello._read(self._introduction()))
+        return self.send(Hello._read(self._handshake_fields()))
 
-    def _introduction(self) -> dict[str, object]:
+    def _handshake_fields(self) -> dict[str, object]:
         """Return the fields of Hello and Welcome that describe this node."""
         return self.local._asdict() | {"clock_ns": self._wall_clock_ns()}
 
     def next_request_id(self) -> int:
         """Return a request id that is not in use."""
-        while self._next_request in self.asked:
+        while self._next_request in self.outgoing_ids:
             self._next_request = (self._next_request + 1) & 0xFFFFFFFF
         return self._next_request
 
     @property
-    def takes_requests(self) -> bool:
+    def supports_requests(self) -> bool:
         """Whether both sides negotiated the request feature."""
         return self.peer is not None and bool(self.peer.features & FEATURE_REQUESTS)
 
-    def silent_for(self, now: float) -> float:
+    def idle_seconds(self, now: float) -> float:
         """Return the seconds since the peer last sent a frame."""
         return now - self._last_frame
 
@@ -152,8 +152,8 @@ class SessionMachine:
         return (
             self.state is State.OPEN
             and self.peer is not None
-            and self.takes_requests
-            and len(self.asked) < self.peer.max_in_flight
+            and self.supports_requests
+            and len(self.outgoing_ids) < self.peer.max_in_flight
         )
 
     def send(self, message: Message) -> bytes:
@@ -168,27 +168,27 @@ class SessionMachine:
                 f"cannot send {kind.__name__}", why=f"the session is in state {self.state}"
             )
         if isinstance(message, Request):
-            if not self.may_request or message.id in self.asked:
+            if not self.may_request or message.id in self.outgoing_ids:
                 raise MisuseError(
                     "cannot send a request",
                     why="requests were not negotiated, the peer's in-flight limit is reached, or the id is in use",
                 )
-        elif isinstance(message, Response) and message.id not in self.owed:
+        elif isinstance(message, Response) and message.id not in self.incoming_ids:
             raise MisuseError("cannot send a response", why=f"request {message.id} is not pending")
-        limit = HANDSHAKE_MAX_PAYLOAD if self.peer is None else self.peer.max_frame_bytes
+        limit = MAX_HANDSHAKE_BYTES if self.peer is None else self.peer.max_frame_bytes
         data = encode(message, max_payload=limit)
         if isinstance(message, Request):
-            self.asked.add(message.id)
+            self.outgoing_ids.add(message.id)
             self._next_request = (message.id + 1) & 0xFFFFFFFF
         elif isinstance(message, Response):
-            self.owed.discard(message.id)
+            self.incoming_ids.discard(message.id)
         self.state = successor
         return data
 
-    def settle(self) -> list[Event]:
+    def close_if_drained(self) -> list[Event]:
         """Close the session if both sides sent Goodbye and no request is open; call after send."""
         successor = SETTLED.get(self.state)
-        if successor is None or self.asked or self.owed:
+        if successor is None or self.outgoing_ids or self.incoming_ids:
             return []
         self.state = successor
         return [Closed()]
@@ -210,8 +210,8 @@ class SessionMachine:
                 if frame is None:
                     break
                 self._last_frame = now
-                self._accept(decode(frame), now, events)
-                events += self.settle()
+                self._handle_message(decode(frame), now, events)
+                events += self.close_if_drained()
         except ViolationError as violation:
             self._fail(violation, events)
         return events
@@ -220,12 +220,12 @@ class SessionMachine:
         """Process the end of the connection and return the resulting events."""
         if self.state in ENDED:
             return []
-        where = "inside a frame" if self._decoder.buffered else f"in state {self.state}"
+        where = "inside a frame" if self._decoder.buffered_bytes else f"in state {self.state}"
         self.state = State.FAILED
         why = f"the peer disconnected {where}, without a Goodbye"
         return [Failed("lost", ConnectionLostError("the connection was lost", why=why))]
 
-    def _accept(self, message: Message, now: float, events: list[Event]) -> None:
+    def _handle_message(self, message: Message, now: float, events: list[Event]) -> None:
         kind = type(message)
         successor = RECEIVE[self.state].get(kind)
         if successor is None:
@@ -233,40 +233,42 @@ class SessionMachine:
                 ErrorCode.STATE, f"the peer sent {kind.__name__} in state {self.state}"
             )
         if isinstance(message, Ping):
-            self._count_ping(now)
+            self._enforce_ping_rate(now)
             self.state = successor
             pong = Pong(message.sequence, message.clock_ns, self._wall_clock_ns())
             events += (message, Transmit(self.send(pong)))
         elif isinstance(message, Pong):
-            self._take_pong(message, now, events)
+            self._handle_pong(message, now, events)
         elif isinstance(message, Request):
-            self._take_request(message, events)
+            self._handle_request(message, events)
         elif isinstance(message, Response):
-            if message.id not in self.asked:
+            if message.id not in self.outgoing_ids:
                 raise ViolationError(
                     ErrorCode.STATE,
                     f"the peer responded to request {message.id}, which is not pending",
                 )
-            self.asked.discard(message.id)
+            self.outgoing_ids.discard(message.id)
             events.append(message)
         elif isinstance(message, Goodbye):
             events.append(message)
         elif isinstance(message, Error):
             events.append(Failed("refused", RefusedError(message.code, message.message)))
         elif isinstance(message, Hello):
-            self._answer(message, successor, now, events)
+            self._handle_hello(message, successor, now, events)
             return
         elif isinstance(message, Welcome):
             self._check_welcome(message)
             self._establish(Established._read(message._asdict()), now, events)
         self.state = successor
 
-    def _count_ping(self, now: float) -> None:
+    def _enforce_ping_rate(self, now: float) -> None:
         if now - self._ping_window >= 1.0:
             # Pings delayed by an outage arrive all at once, and are not a flood.
             silence = now - self._ping_window - 1.0
-            late = max(-self._pings_in_window, 0) + silence / MIN_PING_INTERVAL
-            self._pings_in_window = -int(min(late, self.local.idle_timeout / MIN_PING_INTERVAL))
+            late = max(-self._pings_in_window, 0) + silence / MIN_PING_INTERVAL_SECONDS
+            self._pings_in_window = -int(
+                min(late, self.local.idle_timeout / MIN_PING_INTERVAL_SECONDS)
+            )
             self._ping_window = now
         self._pings_in_window += 1
         if self._pings_in_window > MAX_PINGS_PER_SECOND:
@@ -274,7 +276,7 @@ class SessionMachine:
                 ErrorCode.LIMIT, f"the peer sent more than {MAX_PINGS_PER_SECOND} pings a second"
             )
 
-    def _take_pong(self, pong: Pong, now: float, events: list[Event]) -> None:
+    def _handle_pong(self, pong: Pong, now: float, events: list[Event]) -> None:
         if (self._ping_sequence - 1 - pong.sequence) & 0xFFFFFFFF >= 1 << 31 or (
             self._ping_sequence == 0
         ):
@@ -283,27 +285,29 @@ class SessionMachine:
             )
         round_trip = self.link.pong_received(pong.sequence, now)
         if round_trip is not None:
-            self.link.clock_seen(pong.ping_clock_ns, pong.clock_ns, self._wall_clock_ns())
+            self.link.update_clock_offset(pong.ping_clock_ns, pong.clock_ns, self._wall_clock_ns())
             events.append(Measured(round_trip))
 
-    def _take_request(self, request: Request, events: list[Event]) -> None:
-        if not self.takes_requests:
+    def _handle_request(self, request: Request, events: list[Event]) -> None:
+        if not self.supports_requests:
             raise ViolationError(
                 ErrorCode.STATE, "the peer sent a request, but requests were not negotiated"
             )
-        if request.id in self.owed:
+        if request.id in self.incoming_ids:
             raise ViolationError(ErrorCode.STATE, f"duplicate request id {request.id}")
-        if len(self.owed) >= self.local.max_in_flight:
+        if len(self.incoming_ids) >= self.local.max_in_flight:
             raise ViolationError(
                 ErrorCode.LIMIT,
                 f"the peer has more than {self.local.max_in_flight} requests in flight",
             )
-        self.owed.add(request.id)
+        self.incoming_ids.add(request.id)
         events.append(request)
 
     # Handshake --------------------------------------------------------------------------------
 
-    def _answer(self, hello: Hello, successor: State, now: float, events: list[Event]) -> None:
+    def _handle_hello(
+        self, hello: Hello, successor: State, now: float, events: list[Event]
+    ) -> None:
         self._check_identity(hello)
         local = self.local
         version = min(hello.maximum_version, local.maximum_version)
@@ -321,7 +325,7 @@ class SessionMachine:
         self._check_features(local.required & ~offered, "this node requires", "the peer lacks")
         self.state = successor
         agreed = {"version": version, "features": offered & known}
-        events.append(Transmit(self.send(Welcome._read(self._introduction() | agreed))))
+        events.append(Transmit(self.send(Welcome._read(self._handshake_fields() | agreed))))
         self._establish(Established._read(hello._asdict() | agreed), now, events)
 
     def _check_welcome(self, welcome: Welcome) -> None:
@@ -343,7 +347,7 @@ class SessionMachine:
         if missing:
             raise ViolationError(
                 ErrorCode.FEATURE,
-                f"{who} the feature {feature_list(missing)}",
+                f"{who} the feature {format_features(missing)}",
                 why=f"{verdict} it",
                 remedy="upgrade the older node",
             )
@@ -378,7 +382,7 @@ class SessionMachine:
 
     # Time -------------------------------------------------------------------------------------
 
-    def hasten_pings(self, count: int, interval: float, now: float) -> None:
+    def schedule_ping_burst(self, count: int, interval_seconds: float, now: float) -> None:
         """Send the next *count* pings at a shorter interval, if the session is open.
 
         The minimum interval still applies, and pings left from an earlier burst count towards
@@ -386,8 +390,8 @@ class SessionMachine:
         """
         if self.state is not State.OPEN:
             return
-        self._extra_pings = max(self._extra_pings, min(count, MAX_EXTRA_PINGS))
-        self._extra_interval = max(interval, MIN_PING_INTERVAL)
+        self._extra_pings = max(self._extra_pings, min(count, MAX_BURST_PINGS))
+        self._extra_interval = max(interval_seconds, MIN_PING_INTERVAL_SECONDS)
         self._next_ping = min(self._next_ping, max(now, self._last_ping + self._extra_interval))
 
     def next_deadline(self) -> float:
@@ -404,14 +408,14 @@ class SessionMachine:
         if self.state in ENDED or now < self.next_deadline():
             return events
         if self.state in HANDSHAKE:
-            self._expire(
+            self._fail_with_timeout(
                 "handshake_timeout",
                 f"the peer handshake timed out after {self.local.handshake_timeout:g} s",
                 "network.handshake_timeout",
                 events,
             )
         elif now >= self._last_frame + self.local.idle_timeout:
-            self._expire(
+            self._fail_with_timeout(
                 "idle_timeout",
                 f"the peer sent no frame for {self.local.idle_timeout:g} s",
                 "network.idle_timeout",
@@ -431,15 +435,15 @@ class SessionMachine:
             )
         return events
 
-    def _expire(self, reason: str, what: str, key: str, events: list[Event]) -> None:
+    def _fail_with_timeout(self, reason: str, what: str, key: str, events: list[Event]) -> None:
         events.append(Transmit(self.send(Error(ErrorCode.TIMEOUT, what))))
         events.append(Failed(reason, SessionTimeoutError(what, key=key)))
 
     def _fail(self, violation: ViolationError, events: list[Event]) -> None:
         # The text sent to the peer is our own: it contains none of its bytes and no secrets.
-        told = violation.what + (f": {violation.why}" if violation.why else "")
+        text = violation.what + (f": {violation.why}" if violation.why else "")
         code = violation.error_code
-        data = encode(Error(code, told[:500]))
+        data = encode(Error(code, text[:500]))
         self.state = State.FAILED
         events.append(Transmit(data))
         events.append(Failed(code.name.lower(), violation))

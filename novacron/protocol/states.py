@@ -42,7 +42,7 @@ class State(enum.StrEnum):
 Table = dict[State, dict[type[Message], State]]
 
 
-def _established(state: State) -> dict[type[Message], State]:
+def _common_transitions(state: State) -> dict[type[Message], State]:
     """Return the transitions shared by all states between the handshake and the end."""
     return {Ping: state, Pong: state, Response: state, Error: State.FAILED}
 
@@ -52,10 +52,10 @@ SEND: Final[Table] = {
     State.AWAIT_WELCOME: {Error: State.FAILED},
     State.AWAIT_HELLO: {Error: State.FAILED},
     State.ANSWER_HELLO: {Welcome: State.OPEN, Error: State.FAILED},
-    State.OPEN: _established(State.OPEN) | {Request: State.OPEN, Goodbye: State.LEAVING},
-    State.LEAVING: _established(State.LEAVING),
-    State.LEFT: _established(State.LEFT) | {Goodbye: State.FINISHING},
-    State.FINISHING: _established(State.FINISHING),
+    State.OPEN: _common_transitions(State.OPEN) | {Request: State.OPEN, Goodbye: State.LEAVING},
+    State.LEAVING: _common_transitions(State.LEAVING),
+    State.LEFT: _common_transitions(State.LEFT) | {Goodbye: State.FINISHING},
+    State.FINISHING: _common_transitions(State.FINISHING),
     State.CLOSED: {},
     State.FAILED: {},
 }
@@ -66,11 +66,12 @@ RECEIVE: Final[Table] = {
     State.AWAIT_WELCOME: {Welcome: State.OPEN, Error: State.FAILED},
     State.AWAIT_HELLO: {Hello: State.ANSWER_HELLO, Error: State.FAILED},
     State.ANSWER_HELLO: {},
-    State.OPEN: _established(State.OPEN) | {Request: State.OPEN, Goodbye: State.LEFT},
+    State.OPEN: _common_transitions(State.OPEN) | {Request: State.OPEN, Goodbye: State.LEFT},
     # Requests too: the peer may have asked before it saw our Goodbye.
-    State.LEAVING: _established(State.LEAVING) | {Request: State.LEAVING, Goodbye: State.FINISHING},
-    State.LEFT: _established(State.LEFT),
-    State.FINISHING: _established(State.FINISHING),
+    State.LEAVING: _common_transitions(State.LEAVING)
+    | {Request: State.LEAVING, Goodbye: State.FINISHING},
+    State.LEFT: _common_transitions(State.LEFT),
+    State.FINISHING: _common_transitions(State.FINISHING),
     State.CLOSED: {},
     State.FAILED: {},
 }

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 __all__ = ["AuditLog", "PeerIdentity", "Principal", "Role", "Rule", "Security"]
 
-_HOMES = {
+_LAZY_IMPORTS = {
     "AuditLog": "audit.log",
     "PeerIdentity": "pki.certificates",
     "Rule": "access.policy",
@@ -30,8 +30,8 @@ _HOMES = {
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
+    if name not in _LAZY_IMPORTS:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module
 
-    return getattr(import_module(f"novacron.security.{_HOMES[name]}"), name)
+    return getattr(import_module(f"novacron.security.{_LAZY_IMPORTS[name]}"), name)

@@ -36,13 +36,13 @@ class ClockRecord:
         """
         try:
             if (body := read_document(self.path)) is not None:
-                self.newest = max(self.newest, documents.from_text(body["newest"]))
+                self.newest = max(self.newest, documents.parse_time(body["newest"]))
         except (ValueError, KeyError, OverflowError):
             where = self._directory.quarantine(self.path)
             return f"The clock record was corrupt and has been moved to {where}; a clock set back before this boot cannot be detected."
         return None
 
-    def behind(self) -> float:
+    def seconds_behind(self) -> float:
         """Return how far the clock is behind the latest time seen; negative if it is ahead."""
         return self.newest - self._now()
 
@@ -50,18 +50,18 @@ class ClockRecord:
         """Save the current time if it is the latest seen. Raises StorageFailedError."""
         now = self._now()
         if now > self.newest:
-            write_document(self.path, {"version": 1, "newest": documents.to_text(now)})
+            write_document(self.path, {"version": 1, "newest": documents.format_time(now)})
             self.newest = now
 
 
-class ClockSteps:
+class ClockStepDetector:
     """Detects wall clock steps against CLOCK_BOOTTIME, which cannot be set and counts suspend."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
         self._offset = self._read_offset()
 
-    def take(self) -> float:
+    def measure_step(self) -> float:
         """Return the clock step since the last call in seconds: negative if back, 0 if none."""
         before, self._offset = self._offset, self._read_offset()
         step = self._offset - before

@@ -40,7 +40,7 @@ from novacron.environment.identity import Identity
 from novacron.observe import Gauge
 from novacron.security.access.tokens import Tokens
 from novacron.security.audit.log import AuditLog
-from novacron.security.clock import ClockRecord, ClockSteps
+from novacron.security.clock import ClockRecord, ClockStepDetector
 from novacron.security.errors import AuditUnavailableError, ClockSetBackError, StorageFailedError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.keys.master import ModuleOptions
@@ -52,14 +52,14 @@ if TYPE_CHECKING:
     from novacron.security.pki.issuer import Issuer
     from novacron.security.pki.join_tokens import JoinTokens
 
-UPKEEP_INTERVAL = 3600.0
+MAINTENANCE_INTERVAL_SECONDS = 3600.0
 """Renewal windows span days, and an hour keeps the clock record fresh enough."""
-FILES_INTERVAL = 60.0
+FILE_POLL_INTERVAL_SECONDS = 60.0
 """How often to ``stat`` the certificate to detect an external replacement."""
 STEP_REPORT_SECONDS = 3600.0
 """How long status, health and metrics show a step of the clock."""
 
-_ABANDONED = 3600.0
+_STALE_TEMP_FILE_SECONDS = 3600.0
 
 _LOG = logging.getLogger("novacron.security")
 _CLOCK_STEP = Gauge(
@@ -101,37 +101,37 @@ class Security(ObservableComponent, ReloadableComponent):
         # Looked up at each call, so that everything here sees the same clock.
         self.now: Callable[[], float] = lambda: time.time()
         now = self.now
-        self.keyring = Keyring.of(settings, directory, now=now)
+        self.keyring = Keyring.from_settings(settings, directory, now=now)
         names = certificate_names(
             network.listen_address, network.advertise_address, api.listen_address
         )
         self.certificates = Certificates(directory, settings, self.keyring, names, now=now)
         self.tokens = Tokens(directory, now=now)
-        self.audit = AuditLog.of(settings, directory, now=now)
+        self.audit = AuditLog.from_settings(settings, directory, now=now)
         self.clock = ClockRecord(directory, now=now)
-        self._steps = ClockSteps(now)
+        self._steps = ClockStepDetector(now)
         self._step_reported_until = 0.0
         self._warned: set[str] = set()
-        self._standing: dict[str, str] = {}
+        self._active_warnings: dict[str, str] = {}
         """Warnings that are withdrawn once their cause is resolved, by subject."""
         self._set_back_warning = ""
         self._audit_warning = ""
         self._was_invalid = False
-        self._upkeep_due = 0.0
-        self._upkeep_wanted = trio.Event()
-        self._upkeep_failure = ""
+        self._maintenance_due = 0.0
+        self._maintenance_requested = trio.Event()
+        self._maintenance_error = ""
         self._master_key_stamp: documents.Stamp | None = None
         self._opened = False
         self._boot_recorded = trio.Event()
-        self._upkeep_scope = trio.CancelScope()
-        self._busy = trio.Lock()
+        self._maintenance_scope = trio.CancelScope()
+        self._lock = trio.Lock()
 
     def preflight(self) -> None:
         """Check keys and certificates without changing them; raises like :meth:`initialize`."""
         # Skip an HSM: a wrong PIN would count towards the token's lockout.
         if not self.master_key_in_hsm:
             self.keyring.check()
-        self.certificates.check(self._identity.foreseen() or "")
+        self.certificates.check(self._identity.peek_node_id() or "")
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Open the keyring, certificates, tokens and audit log, and start maintenance.
@@ -143,22 +143,22 @@ class Security(ObservableComponent, ReloadableComponent):
           StorageFailedError: A disk error occurred.
         """
         node_id = str(self._identity.node_id)
-        made, warnings = await trio.to_thread.run_sync(self._open, node_id)
+        created, warnings = await trio.to_thread.run_sync(self._open, node_id)
         self._warn(warnings)
         self._set_warning("set back", self._set_back_warning)
         self._set_warning("audit", self._audit_warning)
         self._set_warning("expiry", self.certificates.expiry_warning)
-        self._upkeep_due = trio.current_time() + UPKEEP_INTERVAL
+        self._maintenance_due = trio.current_time() + MAINTENANCE_INTERVAL_SECONDS
         self._opened = True
-        if made:
+        if created:
             _LOG.info(
                 "created the node's keys, certificates and admin token; the token is in %s",
                 self.tokens.admin_path,
             )
         self._boot_recorded = trio.Event()
-        self._upkeep_scope = trio.CancelScope()
-        nursery.start_soon(self._record_boot, made, warnings)
-        nursery.start_soon(self._upkeep, self.certificates.material.certificate)
+        self._maintenance_scope = trio.CancelScope()
+        nursery.start_soon(self._record_boot, created, warnings)
+        nursery.start_soon(self._maintenance_loop, self.certificates.material.certificate)
 
     @cached_property
     def join_tokens(self) -> JoinTokens:
@@ -186,17 +186,17 @@ class Security(ObservableComponent, ReloadableComponent):
 
     def _open(self, node_id: str) -> tuple[bool, list[str]]:
         """Do all the disk I/O of a boot, in a single worker thread call."""
-        first = documents.stamp(self.keyring.path) is None
-        with _x509_imported_meanwhile() if first else contextlib.nullcontext():
+        first = documents.file_stamp(self.keyring.path) is None
+        with _preload_x509() if first else contextlib.nullcontext():
             return self._open_files(node_id)
 
     def _open_files(self, node_id: str) -> tuple[bool, list[str]]:
         if not self._settings.core_dumps:
-            _forbid_core_dumps()
+            _disable_core_dumps()
         for path in make_directories(self._directory):
-            _sweep(path)
+            _remove_stale_temp_files(path)
         warnings = [damaged] if (damaged := self.clock.load()) else []
-        behind = self.clock.behind()
+        behind = self.clock.seconds_behind()
         self._master_key_stamp = _master_key_stamp(self._settings)
         self.keyring.open()
         rotated = self.keyring.rotate_if_due()
@@ -209,55 +209,57 @@ class Security(ObservableComponent, ReloadableComponent):
                 raise
             raise ClockSetBackError(
                 "the clock was set back",
-                why=f"the clock is {_duration(behind)} behind the latest time this node has seen, and certificates are not yet valid ({exc.why})",
+                why=f"the clock is {_format_duration(behind)} behind the latest time this node has seen, and certificates are not yet valid ({exc.why})",
                 remedy="set the clock (timedatectl set-ntp true) and start the node again; see the "
                 "runbook clock-set-back",
                 key="security.clock_tolerance",
             ) from exc
         self._set_back_warning = ""
         if behind > self._settings.clock_tolerance:
-            self._set_back_warning = f"The clock was set back: it is {_duration(behind)} behind the latest time this node has seen. Tokens and certificates expire late until it is corrected; set it with timedatectl, and see the runbook clock-set-back."
+            self._set_back_warning = f"The clock was set back: it is {_format_duration(behind)} behind the latest time this node has seen. Tokens and certificates expire late until it is corrected; set it with timedatectl, and see the runbook clock-set-back."
             warnings.append(self._set_back_warning)
-        made, more = self.tokens.open_blocking()
+        created, more = self.tokens.open_blocking()
         warnings += more
         more = self.audit.open_blocking()
         self._audit_warning = more[-1] if more and self.audit.failure else ""
-        return made, warnings + more
+        return created, warnings + more
 
-    async def _record_boot(self, made: bool, warnings: list[str]) -> None:
+    async def _record_boot(self, created: bool, warnings: list[str]) -> None:
         boot_id = self._node.boot_id
         try:
-            await self.record("node.start", "node", boot_id=boot_id, first=made, warnings=warnings)
+            await self.record(
+                "node.start", "node", boot_id=boot_id, first=created, warnings=warnings
+            )
             await trio.to_thread.run_sync(self.clock.advance)
         except (AuditUnavailableError, StorageFailedError) as exc:
             # Keep serving: health reports the failure, and the audit log itself refuses changes.
-            self._upkeep_failure = str(exc)
+            self._maintenance_error = str(exc)
             _LOG.error("cannot record the node start", extra={"why": str(exc)})
         finally:
             self._boot_recorded.set()
 
-    async def _upkeep(self, path: Path) -> None:
-        seen = documents.stamp(path)
-        with self._upkeep_scope:
-            async with self._busy:
-                await self._settle()
+    async def _maintenance_loop(self, path: Path) -> None:
+        seen = documents.file_stamp(path)
+        with self._maintenance_scope:
+            async with self._lock:
+                await self._retire_old_master_key()
             while True:
-                with trio.move_on_after(FILES_INTERVAL):
-                    await self._upkeep_wanted.wait()
+                with trio.move_on_after(FILE_POLL_INTERVAL_SECONDS):
+                    await self._maintenance_requested.wait()
                 self._check_clock()
-                self._upkeep_wanted = trio.Event()
+                self._maintenance_requested = trio.Event()
                 if self.audit.failure:
-                    async with self._busy:
+                    async with self._lock:
                         await self.audit.retry()
                 with contextlib.suppress(AuditUnavailableError):  # reported by health
                     await self.audit.flush_denials()
-                present = documents.stamp(path)
+                present = documents.file_stamp(path)
                 # Always retry after a failure: the files may have been only partly replaced.
-                troubled = self._upkeep_failure or self._was_invalid
-                if troubled or present != seen or trio.current_time() >= self._upkeep_due:
-                    self._upkeep_due = trio.current_time() + UPKEEP_INTERVAL
-                    async with self._busy:
-                        await self.look_after()
+                troubled = self._maintenance_error or self._was_invalid
+                if troubled or present != seen or trio.current_time() >= self._maintenance_due:
+                    self._maintenance_due = trio.current_time() + MAINTENANCE_INTERVAL_SECONDS
+                    async with self._lock:
+                        await self.run_maintenance()
                     seen = present
 
     def _check_clock(self) -> None:
@@ -265,11 +267,11 @@ class Security(ObservableComponent, ReloadableComponent):
 
         Health checks call it, so it needs no timer of its own.
         """
-        step, invalid = self._steps.take(), bool(self._invalid_certificate())
+        step, invalid = self._steps.measure_step(), bool(self._certificate_problem())
         if step:
             message = (
-                f"The host's clock jumped {_duration(abs(step))} {'ahead' if step > 0 else 'back'}, to "
-                f"{documents.to_text(self.now())}. Check it with timedatectl; see the runbook "
+                f"The host's clock jumped {_format_duration(abs(step))} {'ahead' if step > 0 else 'back'}, to "
+                f"{documents.format_time(self.now())}. Check it with timedatectl; see the runbook "
                 "clock-set-back."
             )
             _LOG.warning("%s", message, extra={"step_seconds": round(step)})
@@ -279,29 +281,29 @@ class Security(ObservableComponent, ReloadableComponent):
         elif trio.current_time() >= self._step_reported_until:
             self._set_warning("step", "")
             _CLOCK_STEP.set(0)
-        if self.clock.behind() <= self._settings.clock_tolerance:
+        if self.clock.seconds_behind() <= self._settings.clock_tolerance:
             self._set_warning("set back", "")
         if invalid != self._was_invalid:
-            self._was_invalid, self._upkeep_due = invalid, 0.0
-            self._upkeep_wanted.set()
+            self._was_invalid, self._maintenance_due = invalid, 0.0
+            self._maintenance_requested.set()
 
-    def _invalid_certificate(self) -> str:
+    def _certificate_problem(self) -> str:
         """Return why TLS would reject this node's certificate now, or "" if it is valid."""
         material, now = self.certificates.material, self.now()
         if now < material.not_before:
             return (
-                f"the node's certificate is not valid before {documents.to_text(material.not_before)}: "
+                f"the node's certificate is not valid before {documents.format_time(material.not_before)}: "
                 "the host's clock is behind, or the issuer's was ahead; see the runbook clock-set-back"
             )
         for whose, end in (("node's", material.not_after), ("CA's", material.ca_not_after)):
             if now >= end:
                 return (
-                    f"the {whose} certificate expired {_duration(now - end)} ago; see the runbook "
+                    f"the {whose} certificate expired {_format_duration(now - end)} ago; see the runbook "
                     "expired-certificate"
                 )
         return ""
 
-    async def look_after(self) -> None:
+    async def run_maintenance(self) -> None:
         """Rotate keys, renew certificates and prune the audit log as due; log any failure."""
         try:
             rotated = await trio.to_thread.run_sync(self.keyring.rotate_if_due)
@@ -309,20 +311,23 @@ class Security(ObservableComponent, ReloadableComponent):
                 await self.record("key.rotate", f"key:{rotated}")
             await self.renew_certificate(force=False)
             # A clock that has just jumped may be wrong, and neither of these can be undone.
-            if not self._standing.get("step"):
+            if not self._active_warnings.get("step"):
                 await trio.to_thread.run_sync(self.clock.advance)
                 await trio.to_thread.run_sync(self.audit.prune_blocking)
-            await self._settle()
+            await self._retire_old_master_key()
         except Exception as exc:
-            before, self._upkeep_failure = self._upkeep_failure, str(exc) or type(exc).__name__
+            before, self._maintenance_error = (
+                self._maintenance_error,
+                str(exc) or type(exc).__name__,
+            )
             # A certificate validity error contains the current time, so it differs every time.
-            if self._upkeep_failure != before and not (before and self._was_invalid):
+            if self._maintenance_error != before and not (before and self._was_invalid):
                 _LOG.error(
                     "cannot renew keys and certificates; retrying every minute",
-                    extra={"why": self._upkeep_failure},
+                    extra={"why": self._maintenance_error},
                 )
         else:
-            self._upkeep_failure = ""
+            self._maintenance_error = ""
 
     async def reload(self, settings: SecuritySettings) -> None:
         """Switch to a new master key or new PKCS#11 module settings.
@@ -334,8 +339,8 @@ class Security(ObservableComponent, ReloadableComponent):
           master key is unusable; the old one stays in use until a reload succeeds.
         """
         if settings != self._settings:
-            async with self._busy:
-                await self._take_over(settings)
+            async with self._lock:
+                await self._switch_master_key(settings)
 
     async def reread(self, key: str) -> FileChange:
         """Reload the master key or certificate files named by the config *key*.
@@ -344,13 +349,13 @@ class Security(ObservableComponent, ReloadableComponent):
         """
         if not self._opened:
             return FileChange()  # The files are read at startup.
-        async with self._busy:
+        async with self._lock:
             if key != "security.master_key":
                 return FileChange(applied=await self._reread_certificates())
             stamp = await trio.to_thread.run_sync(_master_key_stamp, self._settings)
             if stamp == self._master_key_stamp:
                 return FileChange()
-            await self._take_over(self._settings)
+            await self._switch_master_key(self._settings)
             return FileChange(applied=[key])
 
     async def _reread_certificates(self) -> list[str]:
@@ -364,26 +369,26 @@ class Security(ObservableComponent, ReloadableComponent):
         keys = ("security.ca_certificate", "security.certificate")
         return [key for key, old, new in zip(keys, before, after, strict=True) if old != new]
 
-    async def _take_over(self, settings: SecuritySettings) -> None:
+    async def _switch_master_key(self, settings: SecuritySettings) -> None:
         """Switch to the configured master key. On error, the previous key stays in use."""
-        options = ModuleOptions.of(settings, self._directory)
+        options = ModuleOptions.from_settings(settings, self._directory)
         stamp = await trio.to_thread.run_sync(_master_key_stamp, settings)
         await trio.to_thread.run_sync(
-            lambda: self.keyring.take_over(settings.master_key, options, settle=False)
+            lambda: self.keyring.switch_master_key(settings.master_key, options, finish=False)
         )
         self._settings, self._master_key_stamp = settings, stamp
         _LOG.info("switched to the configured master key")
         with contextlib.suppress(AuditUnavailableError):  # reported by health
             await self.record("key.take_over", "keyring")
         with contextlib.suppress(AuditUnavailableError):
-            await self._settle()
+            await self._retire_old_master_key()
 
-    async def _settle(self) -> None:
+    async def _retire_old_master_key(self) -> None:
         """Complete a master key rotation, so that the old key no longer opens the keyring."""
-        if not self.keyring.unsettled():
+        if not self.keyring.is_rotation_pending():
             return
         try:
-            settled = await trio.to_thread.run_sync(self.keyring.settle)
+            settled = await trio.to_thread.run_sync(self.keyring.finish_rotation)
         except Exception as exc:
             _LOG.warning(
                 "cannot retire the previous master key, which still opens the keyring; will retry",
@@ -400,13 +405,13 @@ class Security(ObservableComponent, ReloadableComponent):
         New handshakes use it immediately, even in existing TLS contexts.
         """
         material, warnings = await trio.to_thread.run_sync(
-            lambda: self.certificates.examine(force=force)
+            lambda: self.certificates.find_renewal(force=force)
         )
         self._warn(warnings)
         self._set_warning("expiry", self.certificates.expiry_warning)
         if material is None:
             return False
-        self.certificates.adopt(material)
+        self.certificates.install(material)
         _LOG.info(
             "installed a new certificate",
             extra={"serial": material.serial, "names": material.names},
@@ -426,7 +431,7 @@ class Security(ObservableComponent, ReloadableComponent):
 
     def _set_warning(self, subject: str, warning: str) -> None:
         """Replace the warning about *subject*; an empty one withdraws it."""
-        before, self._standing[subject] = self._standing.get(subject), warning
+        before, self._active_warnings[subject] = self._active_warnings.get(subject), warning
         if before and before != warning:
             self._warned.discard(before)
             self._node.withdraw_warning(before)
@@ -438,10 +443,10 @@ class Security(ObservableComponent, ReloadableComponent):
             return Health(HealthState.UNKNOWN, "not started")
         self._check_clock()
         if self.audit.failure:
-            self._upkeep_wanted.set()
+            self._maintenance_requested.set()
         else:
             self._set_warning("audit", "")
-        if invalid := self._invalid_certificate():
+        if invalid := self._certificate_problem():
             # Not unhealthy: a restart would renew nothing and drop the sessions that still work.
             return Health(HealthState.DEGRADED, invalid)
         if self.audit.failure:
@@ -450,10 +455,10 @@ class Security(ObservableComponent, ReloadableComponent):
                 f"the audit log cannot be written: {self.audit.failure}",
                 self.audit.status(),
             )
-        if self._upkeep_failure:
-            return Health(HealthState.DEGRADED, self._upkeep_failure)
+        if self._maintenance_error:
+            return Health(HealthState.DEGRADED, self._maintenance_error)
         # A step may be a correction, and does not degrade service.
-        return Health(HealthState.HEALTHY, self._standing.get("step", ""))
+        return Health(HealthState.HEALTHY, self._active_warnings.get("step", ""))
 
     def statistics(self) -> Mapping[str, Any]:
         if not self._opened:
@@ -472,9 +477,9 @@ class Security(ObservableComponent, ReloadableComponent):
             # Make sure that the start is recorded before the stop.
             with trio.move_on_after(1.0):
                 await self._boot_recorded.wait()
-        self._upkeep_scope.cancel()
+        self._maintenance_scope.cancel()
         # Wait for the maintenance thread before closing its files.
-        async with self._busy:
+        async with self._lock:
             await trio.to_thread.run_sync(self._close, opened)
 
     def _close(self, opened: bool) -> None:
@@ -487,7 +492,7 @@ class Security(ObservableComponent, ReloadableComponent):
                     "node",
                     details={"boot_id": self._node.boot_id},
                 )
-                if not self._standing.get("step"):  # as in run_maintenance
+                if not self._active_warnings.get("step"):  # as in run_maintenance
                     self.clock.advance()
         except (AuditUnavailableError, StorageFailedError) as exc:
             _LOG.error("cannot record the node stop", extra={"why": str(exc)})
@@ -500,10 +505,10 @@ class Security(ObservableComponent, ReloadableComponent):
 def _master_key_stamp(settings: SecuritySettings) -> documents.Stamp | None:
     """Return the stamp of an operator-supplied master key file, or None for other sources."""
     scheme, _, path = settings.master_key.partition(":")
-    return documents.stamp(Path(path)) if scheme == "file" and path else None
+    return documents.file_stamp(Path(path)) if scheme == "file" and path else None
 
 
-def _forbid_core_dumps() -> None:
+def _disable_core_dumps() -> None:
     """Disable core dumps, which would contain keys.
 
     The soft limit suffices: systemd-coredump honours it, as the kernel does.
@@ -513,9 +518,9 @@ def _forbid_core_dumps() -> None:
         resource.setrlimit(resource.RLIMIT_CORE, (0, hard))
 
 
-def _sweep(directory: Path) -> None:
+def _remove_stale_temp_files(directory: Path) -> None:
     """Remove temporary files left by a process killed during a durable write."""
-    horizon = time.time() - _ABANDONED
+    horizon = time.time() - _STALE_TEMP_FILE_SECONDS
     with os.scandir(directory) as entries:
         for entry in entries:
             if entry.name.startswith(".") and entry.name.endswith(".tmp"):
@@ -526,7 +531,7 @@ def _sweep(directory: Path) -> None:
 
 
 @contextlib.contextmanager
-def _x509_imported_meanwhile() -> Iterator[None]:
+def _preload_x509() -> Iterator[None]:
     """Import X.509 (30 ms) in a background thread while the first boot waits for the disk."""
 
     def load() -> None:
@@ -547,7 +552,7 @@ def _x509_imported_meanwhile() -> Iterator[None]:
         thread.join()
 
 
-def _duration(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
         if seconds >= 2 * size:
             return f"{seconds / size:.0f} {unit}"

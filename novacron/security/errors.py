@@ -37,7 +37,7 @@ class KeyModuleError(SecurityError, InvalidError):
     code: ClassVar[str] = "security.module"
 
 
-class KeyModuleAwayError(SecurityError, TransientError):
+class KeyModuleUnavailableError(SecurityError, TransientError):
     """The PKCS#11 module does not respond, or responds with garbage."""
 
     code: ClassVar[str] = "security.module_away"
@@ -59,7 +59,7 @@ class PeerRejectedError(SecurityError, DeniedError):
     """A peer's certificate does not identify a node of this cluster."""
 
     code: ClassVar[str] = "security.peer"
-    told: str = ""
+    peer_message: str = ""
     """The revocation notice, with its time, to send to the rejected peer."""
 
 

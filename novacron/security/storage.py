@@ -32,12 +32,12 @@ _CONVERTERS: dict[str, Callable[[Any], Any]] = {
 }
 """Converters from JSON values to record fields, by field annotation."""
 
-_PATIENCE = 5.0
+_LOCK_TIMEOUT_SECONDS = 5.0
 """A lock holder writes one small file; taking longer means that its disk hangs."""
 
 
 @contextlib.contextmanager
-def held(path: Path, *, patience: float = _PATIENCE) -> Iterator[None]:
+def file_lock(path: Path, *, timeout_seconds: float = _LOCK_TIMEOUT_SECONDS) -> Iterator[None]:
     """Hold an exclusive ``flock`` on *path*. Blocks, so call it in a worker thread.
 
     The lock file is never deleted, or two processes could lock different files of the same name.
@@ -49,7 +49,7 @@ def held(path: Path, *, patience: float = _PATIENCE) -> Iterator[None]:
     with disk_errors("lock", path):
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        deadline = time.monotonic() + patience
+        deadline = time.monotonic() + timeout_seconds
         while True:
             try:
                 fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -58,7 +58,7 @@ def held(path: Path, *, patience: float = _PATIENCE) -> Iterator[None]:
                 if time.monotonic() >= deadline:
                     raise LockedError(
                         f"cannot lock {path}",
-                        why=f"timed out after {patience:g} s: another process holds the lock",
+                        why=f"timed out after {timeout_seconds:g} s: another process holds the lock",
                         remedy="find the process with `fuser` on that file, and kill it if it hangs",
                     ) from None
                 # Polled, since a blocking flock has no deadline and cannot be interrupted.

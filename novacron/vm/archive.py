@@ -29,20 +29,20 @@ from novacron.vm.devices import registry
 from novacron.vm.devices.cdrom import IDE_CHANNELS, with_iso
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.spec import NAME_PATTERN, Disk, Image, Vm, VmSpec
-from novacron.vm.storage import images
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.formats import PACKED
-from novacron.vm.storage.incoming import Progress, Received
+from novacron.vm.storage.images import store
+from novacron.vm.storage.images.formats import COMPRESSION_FORMATS
+from novacron.vm.storage.images.incoming import Progress, Received
 from novacron.vm.storage.pools import Pool, Pools, publish
 from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
 
 FIRST_FORMAT, FORMAT = 1, 2
 """Format 1 (no ISOs, first spec version) is written where it suffices, for older nodes."""
-DESCRIPTION, SUMS = "machine.json", "SHA256SUMS"
-BOOT = ("kernel", "initrd")
-PIECE = MIB
-MOST_DESCRIPTION = 4 * MIB
-REGULAR = (tarfile.REGTYPE, tarfile.AREGTYPE)
+SPEC_MEMBER, CHECKSUMS_MEMBER = "machine.json", "SHA256SUMS"
+BOOT_PARTS = ("kernel", "initrd")
+CHUNK_BYTES = MIB
+MAX_METADATA_BYTES = 4 * MIB
+REGULAR_TYPES = (tarfile.REGTYPE, tarfile.AREGTYPE)
 
 Send = Callable[[bytes], Awaitable[None]]
 
@@ -70,17 +70,17 @@ async def export(
       VmNotFoundError: an ISO, the kernel or the initrd is missing.
     """
     vm = _portable(vm)
-    media = await _media(pools, vm, images)
-    stream = _Stream(send, progress)
-    await stream.add(DESCRIPTION, _described(vm))
+    media = await _media_paths(pools, vm, images)
+    stream = _TarWriter(send, progress)
+    await stream.add_bytes(SPEC_MEMBER, _encode_spec(vm))
     for disk in registry.writable_disks(vm):
         async with driver_for(pools, disk.pool).as_qcow2(disk.file) as path:
-            await stream.add_file(_disk_member(disk), path)
+            await stream.add_file(_disk_member_name(disk), path)
     for member, path in media.items():
         await stream.add_file(member, path)
     for member, content in state.items():
-        await stream.add(member, content)
-    return await stream.end()
+        await stream.add_bytes(member, content)
+    return await stream.finish()
 
 
 def _portable(vm: Vm) -> Vm:
@@ -90,13 +90,15 @@ def _portable(vm: Vm) -> Vm:
     return Vm.model_validate(fields | {"disks": disks})
 
 
-async def _media(pools: Pools, vm: Vm, known: Mapping[str, Image]) -> dict[str, Path]:
+async def _media_paths(pools: Pools, vm: Vm, known: Mapping[str, Image]) -> dict[str, Path]:
     """Return the paths of the VM's ISOs, kernel and initrd, by archive member name."""
-    found = {_iso_member(one): pools.get(one.pool).place(one.file) for one in registry.cdroms(vm)}
-    for part in BOOT:
+    found = {
+        _iso_member_name(one): pools.get(one.pool).path_of(one.file) for one in registry.cdroms(vm)
+    }
+    for part in BOOT_PARTS:
         if (image := known.get(getattr(vm, part))) is not None:
-            found[part] = pools.get(image.pool).place(images.image_file(image))
-    for member in _media_members(vm):
+            found[part] = pools.get(image.pool).path_of(store.image_file(image))
+    for member in _media_member_names(vm):
         if member not in found or not await trio.Path(found[member]).exists():
             raise VmNotFoundError(
                 f"cannot export {vm.name}",
@@ -106,39 +108,42 @@ async def _media(pools: Pools, vm: Vm, known: Mapping[str, Image]) -> dict[str, 
     return found
 
 
-def _disk_member(disk: Disk) -> str:
+def _disk_member_name(disk: Disk) -> str:
     return f"{disk.name}.qcow2"
 
 
-def _iso_member(drive: Disk) -> str:
+def _iso_member_name(drive: Disk) -> str:
     return f"{drive.name}.iso"
 
 
-def _media_members(vm: Vm) -> list[str]:
-    return [*map(_iso_member, registry.cdroms(vm)), *(part for part in BOOT if getattr(vm, part))]
+def _media_member_names(vm: Vm) -> list[str]:
+    return [
+        *map(_iso_member_name, registry.cdroms(vm)),
+        *(part for part in BOOT_PARTS if getattr(vm, part)),
+    ]
 
 
-def _described(vm: Vm) -> bytes:
-    vm = vm.model_copy(update={part: part for part in BOOT if getattr(vm, part)})
+def _encode_spec(vm: Vm) -> bytes:
+    vm = vm.model_copy(update={part: part for part in BOOT_PARTS if getattr(vm, part)})
     plain = not registry.cdroms(vm) and required_version(vm) == FIRST_SPEC_VERSION
     document = {"format": FIRST_FORMAT if plain else FORMAT, "machine": vm.model_dump(mode="json")}
     return json.dumps(document, indent=1, ensure_ascii=False).encode() + b"\n"
 
 
-class _Stream:
+class _TarWriter:
     """A streaming tar writer that checksums each member."""
 
     def __init__(self, send: Send, progress: Progress | None) -> None:
-        self._send_on = send
+        self._sink = send
         self._progress = progress
         self._hash = hashlib.sha256()
-        self._sent = 0
+        self._sent_bytes = 0
         self._sums: list[str] = []
 
-    async def add(self, name: str, data: bytes) -> None:
-        await self._begin(name, len(data))
+    async def add_bytes(self, name: str, data: bytes) -> None:
+        await self._begin_member(name, len(data))
         await self._send(data)
-        await self._finish(name, len(data), hashlib.sha256(data).hexdigest())
+        await self._end_member(name, len(data), hashlib.sha256(data).hexdigest())
 
     async def add_file(self, name: str, path: Path) -> None:
         digest = hashlib.sha256()
@@ -146,10 +151,12 @@ class _Stream:
         try:
             size = await trio.to_thread.run_sync(file.seek, 0, 2)
             await trio.to_thread.run_sync(file.seek, 0)
-            await self._begin(name, size)
+            await self._begin_member(name, size)
             left = size
             while left:
-                data = await trio.to_thread.run_sync(_read, file, min(PIECE, left), digest)
+                data = await trio.to_thread.run_sync(
+                    _read_and_hash, file, min(CHUNK_BYTES, left), digest
+                )
                 if not data:
                     raise VmInvalidError(
                         f"cannot export {name}",
@@ -160,33 +167,33 @@ class _Stream:
                 await self._send(data)
         finally:
             file.close()
-        await self._finish(name, size, digest.hexdigest())
+        await self._end_member(name, size, digest.hexdigest())
 
-    async def end(self) -> str:
-        await self.add(SUMS, "".join(self._sums).encode())
+    async def finish(self) -> str:
+        await self.add_bytes(CHECKSUMS_MEMBER, "".join(self._sums).encode())
         await self._send(bytes(tarfile.BLOCKSIZE * 2))
         return self._hash.hexdigest()
 
-    async def _begin(self, name: str, size: int) -> None:
+    async def _begin_member(self, name: str, size: int) -> None:
         member = tarfile.TarInfo(name)
         member.size = size
         member.mode = 0o600
         await self._send(member.tobuf(tarfile.GNU_FORMAT))
 
-    async def _finish(self, name: str, size: int, digest: str) -> None:
+    async def _end_member(self, name: str, size: int, digest: str) -> None:
         self._sums.append(f"{digest}  {name}\n")
         if size % tarfile.BLOCKSIZE:
             await self._send(bytes(-size % tarfile.BLOCKSIZE))
 
     async def _send(self, data: bytes) -> None:
         self._hash.update(data)
-        await self._send_on(data)
-        self._sent += len(data)
+        await self._sink(data)
+        self._sent_bytes += len(data)
         if self._progress is not None:
-            self._progress(self._sent, 0)
+            self._progress(self._sent_bytes, 0)
 
 
-def _read(file: BinaryIO, size: int, digest: Any) -> bytes:
+def _read_and_hash(file: BinaryIO, size: int, digest: Any) -> bytes:
     data = file.read(size)
     digest.update(data)
     return data
@@ -222,8 +229,8 @@ def _image_id(vm_id: str, use: str) -> str:
 async def remove_unpacked(pools: Pools, pool: Pool, id: str) -> None:
     """Delete the files of a complete or partial :func:`unpack`."""
     await driver_for(pools, pool.name).delete_vm(id)
-    for use in (*BOOT, *(f"ide{channel}" for channel in IDE_CHANNELS)):
-        await images.remove(pool, _image_id(id, use))
+    for use in (*BOOT_PARTS, *(f"ide{channel}" for channel in IDE_CHANNELS)):
+        await store.remove(pool, _image_id(id, use))
 
 
 async def unpack(
@@ -245,27 +252,27 @@ async def unpack(
     """
     name = received.name
     try:
-        await pools.require(pool, received.size_bytes, f"the VM in {name}")
-        contents = await trio.to_thread.run_sync(_contents, received.path, name)
-        vm, media = _relocated(contents, pool, id, name)
+        await pools.require_space(pool, received.size_bytes, f"the VM in {name}")
+        contents = await trio.to_thread.run_sync(_read_contents, received.path, name)
+        vm, media = _relocate_vm(contents, pool, id, name)
         vm = await adapt(vm)
         async with pools.changing(pool), contextlib.AsyncExitStack() as stack:
-            place = pool.new_place()
+            place = pool.new_temp_path()
             await trio.to_thread.run_sync(place.mkdir, 0o700)
-            stack.push_async_callback(_clear, place)
+            stack.push_async_callback(_remove_tree, place)
             await _extract(received.path, contents, place, name, progress)
             vm = await _with_checked_disks(vm, place, name)
             await registry.create_files(pools, vm)
-            written = {_disk_member(disk): disk.file for disk in registry.writable_disks(vm)}
+            written = {_disk_member_name(disk): disk.file for disk in registry.writable_disks(vm)}
             written |= {file.name: file.file for file in registry.state_files(vm)}
-            files = written | {member: images.image_file(one) for member, one in media.items()}
+            files = written | {member: store.image_file(one) for member, one in media.items()}
             for member in files.keys() & contents.members.keys():
                 move = partial(publish, written=member in written, replace=True)
                 await trio.to_thread.run_sync(move, pool, place / member, files[member])
             return Unpacked(vm, tuple(media.values()))
     finally:
         with trio.CancelScope(shield=True):
-            await trio.to_thread.run_sync(images.discard, received)
+            await trio.to_thread.run_sync(store.discard, received)
 
 
 class _Contents(Record):
@@ -275,46 +282,46 @@ class _Contents(Record):
     sums: Mapping[str, str]
 
 
-def _contents(path: Path, name: str) -> _Contents:
+def _read_contents(path: Path, name: str) -> _Contents:
     """Index the archive and check its members against its VM spec. Blocks."""
     with open(path, "rb") as file:
         head = file.read(512)
-        for magic, title, command in PACKED:
+        for magic, title, command in COMPRESSION_FORMATS:
             if head.startswith(magic):
-                raise _refused(
+                raise _import_error(
                     name, f"the archive is compressed ({title})", f"run `{command} {name}`"
                 )
         file.seek(0)
-        members = _members(file, path.stat().st_size, name)
-        if DESCRIPTION not in members:
-            raise _refused(name, "machine.json is missing", "use an archive from `vm export`")
-        if SUMS not in members:
-            raise _truncated(name)
+        members = _index_members(file, path.stat().st_size, name)
+        if SPEC_MEMBER not in members:
+            raise _import_error(name, "machine.json is missing", "use an archive from `vm export`")
+        if CHECKSUMS_MEMBER not in members:
+            raise _truncated_error(name)
         small = {}
-        for member in (DESCRIPTION, SUMS):
+        for member in (SPEC_MEMBER, CHECKSUMS_MEMBER):
             at, size = members[member]
-            if size > MOST_DESCRIPTION:
-                raise _refused(name, f"{member} is too large", "export the VM again")
+            if size > MAX_METADATA_BYTES:
+                raise _import_error(name, f"{member} is too large", "export the VM again")
             file.seek(at)
             small[member] = file.read(size)
     sums = {
         found[2].removeprefix("./"): found[1]
-        for found in re.finditer(r"^([0-9a-f]{64}) [ *](.+?)\r?$", small[SUMS].decode(errors="replace"), re.M)
+        for found in re.finditer(r"^([0-9a-f]{64}) [ *](.+?)\r?$", small[CHECKSUMS_MEMBER].decode(errors="replace"), re.M)
     }  # fmt: skip
-    machine = _read_description(small[DESCRIPTION], name)
-    expected = {DESCRIPTION, *map(_disk_member, registry.writable_disks(machine))}
-    expected.update(_media_members(machine))
-    optional = {SUMS, *(file.name for file in registry.state_files(machine))}
+    machine = _decode_spec(small[SPEC_MEMBER], name)
+    expected = {SPEC_MEMBER, *map(_disk_member_name, registry.writable_disks(machine))}
+    expected.update(_media_member_names(machine))
+    optional = {CHECKSUMS_MEMBER, *(file.name for file in registry.state_files(machine))}
     for missing in expected - set(members):
-        raise _refused(name, f"{missing} is missing", "export the VM again")
+        raise _import_error(name, f"{missing} is missing", "export the VM again")
     for unknown in set(members) - expected - optional:
-        raise _refused(name, f"unexpected file {unknown}", "remove it from the archive")
-    for unsummed in set(members) - set(sums) - {SUMS}:
-        raise _refused(name, f"SHA256SUMS has no entry for {unsummed}", "add its checksum")
+        raise _import_error(name, f"unexpected file {unknown}", "remove it from the archive")
+    for unsummed in set(members) - set(sums) - {CHECKSUMS_MEMBER}:
+        raise _import_error(name, f"SHA256SUMS has no entry for {unsummed}", "add its checksum")
     return _Contents(machine, members, sums)
 
 
-def _members(file: BinaryIO, whole: int, name: str) -> dict[str, tuple[int, int]]:
+def _index_members(file: BinaryIO, total_bytes: int, name: str) -> dict[str, tuple[int, int]]:
     members: dict[str, tuple[int, int]] = {}
     try:
         with tarfile.open(fileobj=file, mode="r:") as archive:
@@ -322,41 +329,43 @@ def _members(file: BinaryIO, whole: int, name: str) -> dict[str, tuple[int, int]
                 if member.isdir():
                     continue
                 plain = member.name.removeprefix("./")
-                if member.type not in REGULAR or "/" in plain or plain in members:
-                    raise _refused(
+                if member.type not in REGULAR_TYPES or "/" in plain or plain in members:
+                    raise _import_error(
                         name, f"{member.name!r} is not a regular top-level file", "remove the entry"
                     )
-                if member.offset_data + member.size > whole:
-                    raise _truncated(name)
+                if member.offset_data + member.size > total_bytes:
+                    raise _truncated_error(name)
                 members[plain] = member.offset_data, member.size
     except tarfile.ReadError as exc:
         if members:
-            raise _truncated(name) from exc
-        raise _refused(name, "not a tar archive", "use an archive from `vm export`") from exc
+            raise _truncated_error(name) from exc
+        raise _import_error(name, "not a tar archive", "use an archive from `vm export`") from exc
     except (tarfile.TarError, ValueError, OverflowError) as exc:
-        raise _refused(name, f"the archive is corrupt: {exc}", "copy it again") from exc
+        raise _import_error(name, f"the archive is corrupt: {exc}", "copy it again") from exc
     return members
 
 
-def _read_description(data: bytes, name: str) -> Vm:
+def _decode_spec(data: bytes, name: str) -> Vm:
     try:
         document = json.loads(data)
         if document["format"] not in (FIRST_FORMAT, FORMAT):
-            raise _refused(name, "the archive is from a newer release", "upgrade this node first")
+            raise _import_error(
+                name, "the archive is from a newer release", "upgrade this node first"
+            )
         machine = Vm.model_validate_json(json.dumps(document["machine"]))
         if not re.fullmatch(NAME_PATTERN, machine.name):
             raise ValueError(f"{machine.name[:60]!r} is not a valid name")
     except ValidationError as exc:
         where = ".".join(map(str, exc.errors()[0]["loc"]))
-        raise _refused(
+        raise _import_error(
             name, f"invalid machine.json at {where}: {exc.errors()[0]['msg']}", "correct the field"
         ) from None
     except (ValueError, KeyError, TypeError, RecursionError) as exc:
-        raise _refused(name, f"invalid machine.json: {exc}", "export the VM again") from None
+        raise _import_error(name, f"invalid machine.json: {exc}", "export the VM again") from None
     try:
         registry.validate_devices(machine)
     except VmInvalidError as exc:
-        raise _refused(name, f"invalid machine.json: {exc.what}", exc.remedy) from None
+        raise _import_error(name, f"invalid machine.json: {exc.what}", exc.remedy) from None
     return machine
 
 
@@ -375,21 +384,23 @@ async def _extract(
             source.seek(at)
             while left:
                 trio.from_thread.check_cancelled()
-                data = _read(source, min(PIECE, left), digest)
+                data = _read_and_hash(source, min(CHUNK_BYTES, left), digest)
                 target.write(data)
                 left -= len(data)
                 done += len(data)
                 if progress is not None:
                     trio.from_thread.run_sync(progress, done, whole)
         if digest.hexdigest() != contents.sums[member]:
-            raise _refused(name, f"SHA-256 mismatch for {member}", "copy the archive again")
+            raise _import_error(name, f"SHA-256 mismatch for {member}", "copy the archive again")
 
     for member in contents.members:
-        if member != SUMS:
+        if member != CHECKSUMS_MEMBER:
             await trio.to_thread.run_sync(copy, member)
 
 
-def _relocated(contents: _Contents, pool: Pool, id: str, name: str) -> tuple[Vm, dict[str, Image]]:
+def _relocate_vm(
+    contents: _Contents, pool: Pool, id: str, name: str
+) -> tuple[Vm, dict[str, Image]]:
     """Return the archived VM as *id* in *pool*, and its media images by member name.
 
     No file name or image id from the archive is used.
@@ -411,12 +422,14 @@ def _relocated(contents: _Contents, pool: Pool, id: str, name: str) -> tuple[Vm,
             source=name,
         )
 
-    media = {part: image(part, part, "boot") for part in BOOT if getattr(original, part)}
+    media = {part: image(part, part, "boot") for part in BOOT_PARTS if getattr(original, part)}
     changes: dict[str, Any] = {part: one.id for part, one in media.items()}
     disks = []
     for disk in original.disks:
         if disk in registry.cdroms(original):
-            iso = media[_iso_member(disk)] = image(_iso_member(disk), f"ide{disk.slot}", "iso")
+            iso = media[_iso_member_name(disk)] = image(
+                _iso_member_name(disk), f"ide{disk.slot}", "iso"
+            )
             disks.append(with_iso(disk, iso))
         elif (copy := registry.drive_of(disk).copied_to(id, pool.name)) is not None:
             disks.append(copy.model_copy(update={"image": None}))
@@ -429,23 +442,23 @@ async def _with_checked_disks(vm: Vm, place: Path, name: str) -> Vm:
     """Check that the extracted disks are standalone qcow2; return *vm* with their real sizes."""
     checked = {}
     for disk in registry.writable_disks(vm):
-        member = _disk_member(disk)
-        found = await images.inspect(place / member, name=f"{member} of {name}", kind="disk")
+        member = _disk_member_name(disk)
+        found = await store.inspect(place / member, name=f"{member} of {name}", kind="disk")
         if found.format != "qcow2":
-            raise _refused(name, f"{member} is not a qcow2 file", "export the VM again")
+            raise _import_error(name, f"{member} is not a qcow2 file", "export the VM again")
         changes = {"size_bytes": found.size_bytes, "format": "qcow2"}
         checked[disk.name] = disk.model_copy(update=changes)
     return vm.model_copy(update={"disks": tuple(checked.get(one.name, one) for one in vm.disks)})
 
 
-async def _clear(place: Path) -> None:
+async def _remove_tree(place: Path) -> None:
     with trio.CancelScope(shield=True):
         await trio.to_thread.run_sync(lambda: shutil.rmtree(place, ignore_errors=True))
 
 
-def _truncated(name: str) -> VmInvalidError:
-    return _refused(name, "the archive is truncated", "copy or download it again")
+def _truncated_error(name: str) -> VmInvalidError:
+    return _import_error(name, "the archive is truncated", "copy or download it again")
 
 
-def _refused(name: str, why: str, remedy: str) -> VmInvalidError:
+def _import_error(name: str, why: str, remedy: str) -> VmInvalidError:
     return VmInvalidError(f"cannot import the VM in {name}", why=why, remedy=remedy)

@@ -35,23 +35,23 @@ from novacron.vm.qemu.accelerator import Accelerator, probe
 from novacron.vm.qemu.command_line import Invocation
 from novacron.vm.qemu.cpu_probe import CpuProbe
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.qemu.installation import Installed, Qemu
+from novacron.vm.qemu.installation import Qemu, QemuLocator
 from novacron.vm.qemu.launcher import Child, Launch, Launcher
 from novacron.vm.qemu.processes import Process
 from novacron.vm.spec import Disk, Hardware, Image, Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
-START_DEADLINE = 30.0
+START_TIMEOUT_SECONDS = 30.0
 """How long a new QEMU may make no progress before it responds."""
 
 
-HARDWARE = "hardware.json"
-CARRIED = "carried.json"
+HARDWARE_FILE = "hardware.json"
+MIGRATED_HISTORY_FILE = "carried.json"
 """The history received with a migration; removed when the VM's next QEMU starts."""
 
 
-class Facts(Record):
+class Capabilities(Record):
     """This host's QEMU and accelerator."""
 
     qemu: Qemu
@@ -69,10 +69,10 @@ class Hypervisor:
         on_change: Callable[[Guest], None],
     ) -> None:
         self._settings = settings
-        self._runs = data.root / "vm" / "run"
+        self._run_root = data.root / "vm" / "run"
         self._pools = pools
         self._on_change = on_change
-        self._installed = Installed(settings.qemu)
+        self._installed = QemuLocator(settings.qemu)
         self._launcher = Launcher(settings, data)
         self._bridges = Bridges(settings)
         self.accelerator: Accelerator | None = None
@@ -84,7 +84,7 @@ class Hypervisor:
         """Whether the latest :meth:`capabilities` call found no usable QEMU."""
         self.cpu = CpuProbe(self._launcher)
 
-    async def facts(self) -> Facts:
+    async def capabilities(self) -> Capabilities:
         """Return this host's QEMU and accelerator. Raises VmUnavailableError without a usable QEMU."""
         try:
             qemu = await self._installed.get()
@@ -95,15 +95,15 @@ class Hypervisor:
         async with self._probing:
             if self.accelerator is None:
                 self.accelerator = await probe(self._settings.accelerator, self._launcher)
-        return Facts(qemu, self.accelerator)
+        return Capabilities(qemu, self.accelerator)
 
     async def qemu(self) -> Qemu:
         """Return the installed QEMU without contacting the launcher. Raises VmUnavailableError."""
         return await self._installed.get()
 
-    async def probe_host(self) -> Facts:
+    async def probe_host(self) -> Capabilities:
         """Return :meth:`capabilities` after probing KVM's CPU features. VM starts skip this."""
-        facts = await self.facts()
+        facts = await self.capabilities()
         await self.cpu.probe_host(facts.qemu, facts.accelerator.name)
         return facts
 
@@ -118,7 +118,7 @@ class Hypervisor:
 
     def directory(self, id: str) -> Path:
         """Return the VM's run directory, which holds its sockets and console log."""
-        return self._runs / id
+        return self._run_root / id
 
     async def start(
         self,
@@ -140,7 +140,7 @@ class Hypervisor:
           VmUnavailableError: QEMU is missing or failed to start.
           VmUnresponsiveError: the launch timed out.
         """
-        facts = await self.facts()
+        facts = await self.capabilities()
         version, accelerator = facts.qemu.version, facts.accelerator.name
         context = LaunchContext(version, accelerator, self._pools, images)
         argv = command_line.command_line(
@@ -159,7 +159,7 @@ class Hypervisor:
             )
         for disk in registry.writable_disks(machine):
             await driver_for(self._pools, disk.pool).prepare(disk.file)
-        await trio.to_thread.run_sync(_prepare, directory)
+        await trio.to_thread.run_sync(_prepare_run_directory, directory)
         await self._save_hardware(machine.id, machine.hardware())
         size = command_line.memory_bytes(machine, accelerator, version)
         bound = machine.on_node_loss == "restart"
@@ -179,7 +179,7 @@ class Hypervisor:
                     argv=tuple(argv),
                     directory=str(directory),
                     memory_bytes=size,
-                    log=str(directory / error_log.NAME),
+                    log=str(directory / error_log.FILE_NAME),
                     read_write=(str(directory), *map(str, sandbox.read_write)),
                     read_only=tuple(map(str, sandbox.read_only)),
                     descriptors=tuple(descriptors),
@@ -192,7 +192,7 @@ class Hypervisor:
         finally:
             for descriptor in descriptors:
                 os.close(descriptor)
-        return self._guest(machine, Process(child.id, child.pid, child.started))
+        return self._new_guest(machine, Process(child.id, child.pid, child.started))
 
     async def _launch(self, launch: Launch) -> Child:
         try:
@@ -217,7 +217,7 @@ class Hypervisor:
             if child.id == id and child.is_before_exec():
                 with contextlib.suppress(VmNotFoundError):
                     await self._launcher.kill(id, signal.SIGKILL)
-                with trio.move_on_after(START_DEADLINE):
+                with trio.move_on_after(START_TIMEOUT_SECONDS):
                     # The launcher rejects the id until it has reaped the process.
                     while child in await self._launcher.children():  # noqa: ASYNC110
                         await trio.sleep(0.01)
@@ -227,7 +227,7 @@ class Hypervisor:
     async def _save_hardware(self, id: str, hardware: Hardware) -> None:
         """Record the hardware of the running QEMU; the spec may be edited while it runs."""
         content = hardware.model_dump_json().encode()
-        await trio.to_thread.run_sync(write_atomically, self.directory(id) / HARDWARE, content)
+        await trio.to_thread.run_sync(write_atomically, self.directory(id) / HARDWARE_FILE, content)
 
     async def record_drive(self, vm: Vm, id: str, disk: Disk | None) -> None:
         """Record *disk* as drive *id* of the running VM, or the drive's removal if None."""
@@ -246,7 +246,7 @@ class Hypervisor:
 
     async def hardware(self, machine: Vm) -> Hardware:
         """Return the hardware that the VM is running with, including its current disks."""
-        path = self.directory(machine.id) / HARDWARE
+        path = self.directory(machine.id) / HARDWARE_FILE
         try:
             found = Hardware.model_validate_json(await trio.to_thread.run_sync(path.read_bytes))
         except (OSError, ValueError):
@@ -257,50 +257,50 @@ class Hypervisor:
             update={"disks": tuple(disks.get(disk.id, disk) for disk in found.disks)}
         )
 
-    async def watch(self, ids: Sequence[str], deadline: float | None) -> set[str]:
+    async def set_watchdog(self, ids: Sequence[str], deadline: float | None) -> set[str]:
         """Arm the watchdog to stop the VMs at *deadline* unless renewed; None disarms it.
 
         *deadline* is in CLOCK_BOOTTIME seconds and holds even if this node dies. Returns the ids
         that it applies to.
         """
-        return await self._launcher.watch(ids, deadline)
+        return await self._launcher.set_watchdog(ids, deadline)
 
-    async def memory(self, id: str) -> int:
+    async def open_memory(self, id: str) -> int:
         """Return a file descriptor for the VM's RAM, which the caller closes. Raises VmError."""
-        return await self._launcher.memory(id)
+        return await self._launcher.open_memory(id)
 
-    async def admit(self, *paths: str) -> None:
+    async def grant_access(self, *paths: str) -> None:
         """Let QEMU, which may run as another user, write to files created since it started."""
-        await self._launcher.admit(*paths)
+        await self._launcher.grant_access(*paths)
 
-    async def admit_volume(self, pool: str, name: str) -> None:
+    async def grant_volume_access(self, pool: str, name: str) -> None:
         """Let QEMU write to the files of a new volume."""
-        await self.admit(*driver_for(self._pools, pool).host_files(name))
+        await self.grant_access(*driver_for(self._pools, pool).host_files(name))
 
-    async def find(self) -> dict[str, Process]:
+    async def find_all(self) -> dict[str, Process]:
         """Return every QEMU on this host by VM id; of two for one VM, the one this node started."""
         found: dict[str, Process] = {}
-        for process in await processes.running():
-            if process.machine not in found or await self.is_ours(process):
-                found[process.machine] = process
+        for process in await processes.list_running():
+            if process.vm_id not in found or await self.is_ours(process):
+                found[process.vm_id] = process
         return found
 
     async def find_own(self, id: str) -> Process | None:
         """Return the running QEMU that this node started for VM *id*, if any."""
         if not await trio.Path(self.directory(id)).is_dir():
             return None
-        for process in await processes.running():
-            if process.machine == id and await self.is_ours(process):
+        for process in await processes.list_running():
+            if process.vm_id == id and await self.is_ours(process):
                 return process
         return None
 
     async def is_ours(self, process: Process) -> bool:
         """Return whether this node, and not another program on the host, started *process*."""
         with contextlib.suppress(OSError):
-            return os.readlink(f"/proc/{process.pid}/cwd").startswith(f"{self._runs}/")
+            return os.readlink(f"/proc/{process.pid}/cwd").startswith(f"{self._run_root}/")
         # /proc hides the working directory of another user's process. Either fallback can fail: a
         # frozen QEMU accepts no connection, and a new launcher knows no earlier process.
-        directory = self.directory(process.machine)
+        directory = self.directory(process.vm_id)
         if not await trio.Path(directory).is_dir():
             return False
         if (pid := await listener_pid(directory / command_line.OPERATORS_MONITOR)) is not None:
@@ -315,9 +315,9 @@ class Hypervisor:
 
     def adopt(self, machine: Vm, process: Process) -> Guest:
         """Return a handle for a running VM that was started before the node restarted."""
-        return self._guest(machine, process)
+        return self._new_guest(machine, process)
 
-    async def how_it_ended(self, id: str) -> str:
+    async def exit_status(self, id: str) -> str:
         """Return how the VM's last QEMU exited (``exit 0``, ``signal 9``); empty if unknown."""
         with contextlib.suppress(VmUnavailableError):
             for child in await self._launcher.children():
@@ -326,11 +326,11 @@ class Hypervisor:
                     return child.status
         return ""
 
-    def failure(self, id: str) -> str:
+    def last_error(self, id: str) -> str:
         """Return the last error that the VM's QEMU logged. Blocks on a small file."""
         return error_log.last_error(self.directory(id))
 
-    def _guest(self, machine: Vm, process: Process) -> Guest:
+    def _new_guest(self, machine: Vm, process: Process) -> Guest:
         return Guest(
             machine.id,
             machine.name,
@@ -343,10 +343,10 @@ class Hypervisor:
         )
 
 
-def _prepare(directory: Path) -> None:
+def _prepare_run_directory(directory: Path) -> None:
     """Create a VM's run directory and clear stale sockets. Console and QEMU logs are retained."""
     make_directory(directory, 0o770)
-    for name in (freeze.MARKER, CARRIED):
+    for name in (freeze.MARKER, MIGRATED_HISTORY_FILE):
         (directory / name).unlink(missing_ok=True)
     for entry in directory.iterdir():
         if entry.is_socket():

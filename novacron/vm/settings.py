@@ -22,7 +22,7 @@ REFERENCE_LIMITS: Final[Mapping[str, Any]] = {
 }
 """Of a name, an id, or the first four or more characters of an id."""
 MAX_REPLICATION_INTERVAL_SECONDS: Final = 7 * 86400
-LONGEST_CPU_MODEL: Final = 200
+MAX_CPU_MODEL_CHARACTERS: Final = 200
 
 Group = Literal["hardware", "placement", "policy"]
 
@@ -104,7 +104,7 @@ class HardwareSettings:
             ),
             in_view="QEMU's CPU model, with its flags.",
             listed=False,
-            pattern=rf"^[A-Za-z0-9._,+=-]{{1,{LONGEST_CPU_MODEL}}}$",
+            pattern=rf"^[A-Za-z0-9._,+=-]{{1,{MAX_CPU_MODEL_CHARACTERS}}}$",
         ),
     ] = ""
     memory_bytes: Annotated[

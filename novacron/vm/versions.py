@@ -36,7 +36,7 @@ class Since:
 
 def required_version(*records: BaseModel) -> int:
     """Return the lowest spec version that can represent *records*, such as a VM."""
-    return max((version for version, _ in _features(records)), default=FIRST_SPEC_VERSION)
+    return max((version for version, _ in _used_features(records)), default=FIRST_SPEC_VERSION)
 
 
 def check_receiver(vm: BaseModel, version: int, what: str, receiver: str) -> None:
@@ -44,7 +44,7 @@ def check_receiver(vm: BaseModel, version: int, what: str, receiver: str) -> Non
 
     *what* describes the failure, as in "cannot migrate web".
     """
-    lost = {feature: needed for needed, feature in _features([vm]) if needed > version}
+    lost = {feature: needed for needed, feature in _used_features([vm]) if needed > version}
     if not lost:
         return
     named = ", ".join(sorted(filter(None, lost)))
@@ -56,13 +56,13 @@ def check_receiver(vm: BaseModel, version: int, what: str, receiver: str) -> Non
     )
 
 
-def _features(value: Any) -> Iterator[tuple[int, str]]:
+def _used_features(value: Any) -> Iterator[tuple[int, str]]:
     """Yield the spec version and name of every versioned feature in use, at any depth."""
     if isinstance(value, tuple | list):
         for item in value:
-            yield from _features(item)
+            yield from _used_features(item)
     elif isinstance(value, dict):
-        yield from _features(list(value.values()))
+        yield from _used_features(list(value.values()))
     elif hasattr(type(value), "model_fields"):
         # Trust the stated version of a later release's spec: its new fields are unknown here.
         stated = getattr(value, "spec_version", FIRST_SPEC_VERSION)
@@ -72,7 +72,7 @@ def _features(value: Any) -> Iterator[tuple[int, str]]:
         for name, since, default in _marked_fields(model):
             if getattr(value, name) != default:
                 yield since.version, since.feature or name
-        yield from _features([one for one in vars(value).values() if not isinstance(one, str)])
+        yield from _used_features([one for one in vars(value).values() if not isinstance(one, str)])
 
 
 @cache

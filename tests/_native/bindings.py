@@ -6,7 +6,7 @@ import select
 from collections.abc import Sequence
 from typing import Any
 
-from novacron._native.ffi import native, record_of
+from novacron._native.ffi import native, struct_to_record
 from novacron._native.rdma import Channel
 from novacron.dwcp.amst.links.wire import Ack, Frame
 
@@ -29,7 +29,7 @@ def write_header(header: Frame, seed: int) -> bytes:
 
 def read_header(data: bytes, seed: int, max_chunk: int) -> Frame:
     assert len(data) == 64
-    return record_of(
+    return struct_to_record(
         Frame, c.result("struct nc_frame", "header", lib.nc_frame_read, data, seed, max_chunk)
     )
 
@@ -41,7 +41,9 @@ def write_ack(ack: Ack) -> bytes:
 
 def read_ack(data: bytes) -> Ack:
     assert len(data) == 32
-    return record_of(Ack, c.result("struct nc_frame_ack", "ack", lib.nc_frame_ack_read, data))
+    return struct_to_record(
+        Ack, c.result("struct nc_frame_ack", "ack", lib.nc_frame_ack_read, data)
+    )
 
 
 def key(secret: bytes, context: bytes, *place: int) -> tuple[bytes, bytes]:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from novacron._native import _nc
-from novacron._native.ffi import ABI, CLASSES, native
+from novacron._native.ffi import ABI_VERSION, ERROR_CLASSES, native
 
 
 def symbols(*options: str) -> list[str]:
@@ -80,10 +80,10 @@ def test_every_c_name_that_python_uses_is_declared(repository: Path) -> None:
 def test_every_error_code_of_the_table_has_a_class() -> None:
     loaded = native()
     names = {loaded.text(loaded.lib.nc_err_name(code)) for code in range(loaded.lib.nc_err_count())}
-    assert names == {"OK", *CLASSES}
+    assert names == {"OK", *ERROR_CLASSES}
 
 
 def test_the_interface_number_is_the_same_on_both_sides(repository: Path) -> None:
     header = (repository / "native" / "include" / "nc_err.h").read_text()
-    assert f"#define NC_ABI {ABI}\n" in header
-    assert native().lib.nc_abi() == ABI
+    assert f"#define NC_ABI {ABI_VERSION}\n" in header
+    assert native().lib.nc_abi() == ABI_VERSION

@@ -7,7 +7,7 @@ from types import ModuleType, SimpleNamespace
 import pytest
 
 from novacron._native import ffi
-from novacron._native.ffi import CLASSES, NativeFailureError, NativeUnavailableError, native
+from novacron._native.ffi import ERROR_CLASSES, NativeFailureError, NativeUnavailableError, native
 from novacron.errors import NativeError, UnavailableError
 
 
@@ -75,7 +75,7 @@ def test_importing_the_wrappers_does_not_load_the_compiled_module() -> None:
     assert answer.stdout.strip() == "[]"
 
 
-@pytest.mark.parametrize("name", sorted(CLASSES))
+@pytest.mark.parametrize("name", sorted(ERROR_CLASSES))
 def test_each_code_becomes_its_class_with_reason_and_errno(name: str) -> None:
     loaded = native()
     numbers = {
@@ -86,7 +86,7 @@ def test_each_code_becomes_its_class_with_reason_and_errno(name: str) -> None:
         error.reason, error.os_errno = b"the reason", 13
         return numbers[name]
 
-    with pytest.raises(CLASSES[name]) as caught:
+    with pytest.raises(ERROR_CLASSES[name]) as caught:
         loaded.call("the thing", fail)
     assert caught.value.what == "the thing"
     assert caught.value.why == "the reason (Permission denied, errno 13)"
@@ -100,4 +100,4 @@ def test_success_raises_nothing_and_an_unknown_code_is_a_failure() -> None:
 
 
 def test_the_codes_of_all_classes_differ() -> None:
-    assert len({kind.code for kind in CLASSES.values()}) == len(CLASSES)
+    assert len({kind.code for kind in ERROR_CLASSES.values()}) == len(ERROR_CLASSES)

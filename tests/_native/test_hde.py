@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bench.hde_micro import Codec
+from bench.hde.micro import Codec
 from novacron._native import hde
 from novacron._native.ffi import (
     NativeIntegrityError,
@@ -47,7 +47,7 @@ def test_the_machine_says_what_it_has() -> None:
     assert hde.version("zstd").startswith("1.")
     assert hde.version("lz4").startswith("1.")
     assert hde.version("raw") == ""
-    assert [hde.missing(name) for name in hde.CODECS] == ["", "", ""]
+    assert [hde.unavailable_reason(name) for name in hde.CODECS] == ["", "", ""]
     with pytest.raises(NativeInvalidError, match="no codec 'gzip'"):
         hde.version("gzip")
 

@@ -23,14 +23,14 @@ def test_the_lists_are_the_kernels() -> None:
 
 
 def test_the_default_is_permitted_and_an_invented_algorithm_is_not() -> None:
-    assert tcp.permitted(tcp.default())
-    assert not tcp.permitted("nonesuch")
+    assert tcp.is_permitted(tcp.default())
+    assert not tcp.is_permitted("nonesuch")
 
 
 def test_what_is_chosen_is_what_the_socket_then_uses() -> None:
     with socket.socket() as sock:
-        tcp.choose(sock.fileno(), "reno")
-        assert tcp.chosen(sock.fileno()) == "reno"
+        tcp.set_algorithm(sock.fileno(), "reno")
+        assert tcp.get_algorithm(sock.fileno()) == "reno"
 
 
 def test_an_algorithm_the_kernel_does_not_have_is_refused_by_name() -> None:
@@ -38,20 +38,20 @@ def test_an_algorithm_the_kernel_does_not_have_is_refused_by_name() -> None:
         socket.socket() as sock,
         pytest.raises((NativeNotFoundError, NativeDeniedError), match="'nonesuch'"),
     ):
-        tcp.choose(sock.fileno(), "nonesuch")
+        tcp.set_algorithm(sock.fileno(), "nonesuch")
 
 
 @pytest.mark.parametrize("name", ["", "a" * 16, "re\0no", "réno", "reno\n"])
 def test_what_cannot_be_a_name_is_refused_before_the_kernel_sees_part_of_it(name: str) -> None:
     with pytest.raises(NativeInvalidError):
-        tcp.permitted(name)
+        tcp.is_permitted(name)
 
 
 def test_a_descriptor_that_is_no_tcp_socket_is_refused(tmp_path: Path) -> None:
     with (tmp_path / "file").open("w") as file, pytest.raises(NativeInvalidError):
-        tcp.chosen(file.fileno())
+        tcp.get_algorithm(file.fileno())
     with socket.socket(type=socket.SOCK_DGRAM) as sock, pytest.raises(NativeError):
-        tcp.choose(sock.fileno(), "reno")
+        tcp.set_algorithm(sock.fileno(), "reno")
 
 
 def test_what_a_connection_did_is_counted_and_timed() -> None:

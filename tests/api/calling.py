@@ -9,9 +9,9 @@ from typing import Any
 
 import httpx
 
-from novacron.api.component import reverse_proxy_of
-from novacron.api.rest.gate import Gate
-from novacron.api.rest.probes import Front
+from novacron.api.component import build_reverse_proxy
+from novacron.api.gate import Gate
+from novacron.api.rest.probes import Frontend
 from novacron.api.rest.router import Router
 from novacron.security import Role
 from tests.api.conftest import Node
@@ -29,8 +29,8 @@ async def calling(
         max_request_bytes=api._settings.max_request_bytes,
         request_timeout=api._settings.request_timeout,
     )
-    front = Front(node.view, gate)
-    front.reverse_proxy = reverse_proxy_of(api._settings)
+    front = Frontend(node.view, gate)
+    front.reverse_proxy = build_reverse_proxy(api._settings)
 
     async def connection(scope: Any, receive: Any, send: Any) -> None:
         await front({**scope, "state": {"client_certificate": certificate}}, receive, send)

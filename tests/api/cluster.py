@@ -11,7 +11,7 @@ from typing import Any
 import trio
 
 from novacron.cache.memory import MemoryCache
-from novacron.cluster.tokens import ClusterTokens
+from novacron.cluster.tokens.component import ClusterTokens
 from novacron.config.schema import PostgresqlSettings
 from novacron.database.postgresql.store import PostgresqlStore
 from novacron.database.postgresql.target import Target

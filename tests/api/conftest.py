@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from novacron.api import Api
-from novacron.cluster.tokens import ClusterTokens
+from novacron.cluster.tokens.component import ClusterTokens
 from novacron.component import NodeView
 from novacron.config import LoadedConfiguration
 from novacron.config.component import Configuration

@@ -16,7 +16,7 @@ from novacron.dwcp.amst.transfers.paths import Confinement
 from novacron.dwcp.amst.transfers.registry import Registry
 from novacron.dwcp.amst.transfers.store import TransferRecord
 from novacron.dwcp.amst.transfers.transfer import Transfer
-from novacron.dwcp.hde.report import NOTHING
+from novacron.dwcp.hde.report import EMPTY_REPORT
 from novacron.dwcp.pba.service import Pba
 
 PEER = "7669cb21-1172-4075-8681-64e18d2a00f6"
@@ -62,7 +62,7 @@ def transfer_view(id: str, **changes: Any) -> dict[str, Any]:
     }
     real = TransferStandIn(bytes(16), []).view()
     assert (view | changes).keys() <= real.keys()
-    changes["coding"] = changes.get("coding", NOTHING).as_json()
+    changes["coding"] = changes.get("coding", EMPTY_REPORT).as_json()
     return real | view | changes
 
 
@@ -92,9 +92,9 @@ class DwcpStandIn:
         self.directory = directory
         self.pba = Pba(DataDirectory(directory), DwcpSettings, list, list)
         self._confinement = Confinement([directory])
-        self.told: list[tuple[Any, ...]] = []
+        self.peer_message: list[tuple[Any, ...]] = []
         self.known = [
-            TransferStandIn(bytes.fromhex(start + "0" * 28), self.told, state)
+            TransferStandIn(bytes.fromhex(start + "0" * 28), self.peer_message, state)
             for start, state in (("ab54", "moving"), ("ab53", "done"))
         ]
 
@@ -124,8 +124,8 @@ class TransfersStandIn:
     def _start(
         self, direction: str, node: str, options: TransferOptions, anywhere: bool
     ) -> Transfer:
-        self._dwcp.told.append(("start", (direction, node, options, anywhere)))
-        transfer = TransferStandIn(secrets.token_bytes(16), self._dwcp.told)
+        self._dwcp.peer_message.append(("start", (direction, node, options, anywhere)))
+        transfer = TransferStandIn(secrets.token_bytes(16), self._dwcp.peer_message)
         transfer.options, transfer.tenant = options, options.tenant
         self._dwcp.known.insert(0, transfer)
         return transfer

@@ -12,7 +12,7 @@ from novacron.ml.engine import Engine
 from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.names import NameRegistry
-from novacron.orchestration.hosts.neighbours import Neighbours, is_meant
+from novacron.orchestration.hosts.neighbours import Neighbours, matches_vm
 from novacron.orchestration.hosts.status import HostStatus
 from novacron.orchestration.peers import Node
 from novacron.orchestration.vms.inventory import Inventory
@@ -27,7 +27,7 @@ class NetworkStandIn:
     name = "network"
 
     def __init__(self) -> None:
-        self.forgotten: list[str] = []
+        self.retired_cas: list[str] = []
 
     def statistics(self) -> Mapping[str, Any]:
         peer = {
@@ -55,13 +55,13 @@ class NetworkStandIn:
             "seen_seconds": 1.5,
         }
         rows = [own | {"state": "this node"}, other | {"state": "connected"}]
-        return [row for row in rows if row["node_id"] not in self.forgotten]
+        return [row for row in rows if row["node_id"] not in self.retired_cas]
 
-    async def witnesses(self, node_id: str) -> list[str]:
+    async def find_witnesses(self, node_id: str) -> list[str]:
         return []
 
     async def remove_member(self, node_id: str) -> bool:
-        self.forgotten.append(node_id)
+        self.retired_cas.append(node_id)
         return True
 
 
@@ -70,7 +70,7 @@ class HostStandIn:
         self.line = line
 
     async def status(self) -> HostStatus:
-        name, sees = self.line.name, self.line.sees()
+        name, sees = self.line.name, self.line.round_trips()
         return HostStatus("self", name, "0.1.0", memory_limit_bytes=2**34, sees=sees)
 
 
@@ -86,17 +86,17 @@ class PlacingStandIn:
         self, wanted: Any, caller: str, principal: Principal, *, here: bool
     ) -> dict[str, Any]:
         self.named.append(here)
-        task = await self._orchestration.machines.create(wanted, caller)
+        task = await self._orchestration.vms.create(wanted, caller)
         return {"task": self._orchestration.tasks.view(task.id)}
 
     async def plan_new(self, wanted: Any, *, here: bool) -> dict[str, Any]:
         return self._placement(wanted.name)
 
     async def edit(self, wanted: Any) -> Any:
-        return await self._orchestration.machines.edit(wanted)
+        return await self._orchestration.vms.edit(wanted)
 
     async def plan(self, wanted: Any) -> dict[str, Any]:
-        await self._orchestration.machines.view(wanted.vm)
+        await self._orchestration.vms.view(wanted.vm)
         return self._placement(wanted.vm)
 
     def _placement(self, name: str) -> dict[str, Any]:
@@ -145,7 +145,7 @@ class StrandedStandIn:
     async def list(self, neighbours: Any) -> Any:
         return []
 
-    async def identify(self, reference: str) -> str:
+    async def resolve_id(self, reference: str) -> str:
         return reference
 
 
@@ -159,21 +159,21 @@ class FailoverStandIn:
     def node_removed(self, node: str) -> Any:
         return []
 
-    async def losses(self, voters: Any) -> Any:
+    async def simulate_losses(self, voters: Any) -> Any:
         return []
 
     def __init__(self) -> None:
         self.given_up: list[str] = []
 
-    def doubtful(self) -> Collection[str]:
+    def suspect_nodes(self) -> Collection[str]:
         return ("b",)
 
-    async def give_up(self, node: str) -> None:
+    async def declare_lost(self, node: str) -> None:
         self.given_up.append(node)
 
 
 class InCluster:
-    machines: Any
+    vms: Any
     tasks: Any
 
     def join(self, line: Line) -> None:
@@ -183,13 +183,13 @@ class InCluster:
         inventory = Inventory(None, print)
         self.names = NameRegistry(inventory, Names(inventory), self.neighbours, line)
         self.forwarder = Forwarder(
-            line, self.neighbours, self.names, self.machines, self.tasks, self.trash
+            line, self.neighbours, self.names, self.vms, self.tasks, self.trash
         )
         self.scheduler = PlacingStandIn(self)
         self.rebalancer = RebalancingStandIn()
-        self.learner = LearningStandIn()
+        self.predictor = LearningStandIn()
         self.failover = FailoverStandIn()
 
     async def tell(self, asked: HostQuery) -> HostReport:
-        vms = [vm for vm in self.machines.list() if asked.find is None or is_meant(asked.find, vm)]
+        vms = [vm for vm in self.vms.list() if asked.find is None or matches_vm(asked.find, vm)]
         return HostReport(host=(await self.host.status()).to_wire(), vms=vms)

@@ -9,7 +9,7 @@ from typing import Any
 
 import httpx
 
-from novacron.api.operations.operation import directed, matched
+from novacron.api.operations.operation import match_path, split_node_prefix
 from novacron.api.rest.router import PREFIX
 
 _TYPES: dict[str, tuple[type, ...]] = {
@@ -83,11 +83,11 @@ def check_response(document: dict[str, Any], response: httpx.Response) -> None:
     """Status, media type and body of *response* must be what *document* says of its call."""
     request = response.request
     path = request.url.path.removeprefix(document["servers"][0]["url"].rstrip("/"))
-    path, method = directed(PREFIX, path)[1], request.method.lower()
+    path, method = split_node_prefix(PREFIX, path)[1], request.method.lower()
     [call] = [
         calls[method]
         for template, calls in document["paths"].items()
-        if method in calls and matched(template, path) is not None
+        if method in calls and match_path(template, path) is not None
     ]
     status = str(response.status_code)
     if response.is_error and status not in call["responses"]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, cast
 
 from novacron.api.component import Services
-from novacron.api.rest.openapi import document
+from novacron.api.rest.openapi import build_document
 from novacron.api.rest.router import PREFIX, Router
 from novacron.security import Rule
 from novacron.security.access.policy import RULES
@@ -19,4 +19,4 @@ def rule_of(method: str, path: str) -> Rule:
 
 
 def described() -> dict[str, Any]:
-    return document(OPERATIONS)
+    return build_document(OPERATIONS)

@@ -26,11 +26,11 @@ from novacron.errors import NotFoundError
 from novacron.monitoring.alerts.receivers import Webhook
 from novacron.monitoring.alerts.service import Alerting
 from novacron.orchestration.doctor import findings
-from novacron.orchestration.events import Events
 from novacron.orchestration.metrics.usage import Usage
+from novacron.tasks.events import Events
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from tests.api.in_cluster import TASK_ID, InCluster
-from tests.api.machine_views import VM_ID, image_view, move_plan, vm_summary, vm_view
+from tests.api.vm_views import VM_ID, image_view, move_plan, vm_summary, vm_view
 from tests.orchestration.twins import Line, Switchboard
 
 
@@ -389,10 +389,10 @@ class ClusterImagesStandIn:
         images = self._images.list(wanted)
         return {"images": [await self.view(image["name"], principal) for image in images]}
 
-    async def delete_here(self, reference: str, principal: Any) -> dict[str, Any]:
+    async def delete_local(self, reference: str, principal: Any) -> dict[str, Any]:
         return {"deleted": self._images.view(reference)["id"]}
 
-    delete_everywhere = delete_here
+    delete_everywhere = delete_local
 
 
 class ImagesStandIn:
@@ -453,15 +453,15 @@ class OrchestrationStandIn(InCluster):
 
     def __init__(self, line: Line | None = None) -> None:
         self.available = True
-        self.told: list[tuple[Any, ...]] = []
-        self.machines = MachinesStandIn(self.told)
-        self.migration = LeavingStandIn(self.told)
-        self.drains = DrainsStandIn(self.told)
+        self.peer_message: list[tuple[Any, ...]] = []
+        self.vms = MachinesStandIn(self.peer_message)
+        self.migration = LeavingStandIn(self.peer_message)
+        self.drains = DrainsStandIn(self.peer_message)
         self.doctor = DoctorStandIn()
         self.pool_service = PoolsStandIn()
         self.replicas = ReplicasStandIn()
         self.trash = TrashStandIn()
-        self.images = ImagesStandIn(self.told)
+        self.images = ImagesStandIn(self.peer_message)
         self.cluster_images = ClusterImagesStandIn(self.images)
         self.tasks = TasksStandIn()
         self.events = Events()
@@ -469,7 +469,7 @@ class OrchestrationStandIn(InCluster):
         self.reason: str | None = None
         self.join(line or Switchboard().node("one"))
 
-    async def opened(self) -> None:
+    async def wait_open(self) -> None:
         return
 
     def overview(self) -> dict[str, Any]:

@@ -13,14 +13,14 @@ import trio.testing
 
 from novacron.cache.errors import CacheUnavailableError
 from novacron.cache.memory import MemoryCache
-from novacron.cluster.token_lookups import (
-    LOOKUP_BURST,
-    LOOKUPS_AT_ONCE,
+from novacron.cluster.tokens.component import TokenConflictError
+from novacron.cluster.tokens.lookups import (
+    MAX_CONCURRENT_LOOKUPS,
+    MAX_LOOKUP_BURST,
     ClusterTokensUnavailableError,
     LookupsLimitedError,
 )
-from novacron.cluster.token_table import TOKEN_LIMIT
-from novacron.cluster.tokens import TokenConflictError
+from novacron.cluster.tokens.table import MAX_TOKENS
 from novacron.log.redaction import mask
 from novacron.security import Principal, Role
 from novacron.security.errors import TokenInvalidError, TokenLimitError, TokenNotFoundError
@@ -194,7 +194,7 @@ async def test_while_the_database_is_away_known_tokens_work_until_the_bound(
 async def test_while_the_database_is_away_only_word_of_a_change_ends_a_known_token(
     cluster: Cluster,
 ) -> None:
-    cache = MemoryCache(max_bytes=1 << 20, ttl=300.0, longest=BOUND / 4, clock=cluster.clock)
+    cache = MemoryCache(max_bytes=1 << 20, ttl=300.0, max_ttl=BOUND / 4, clock=cluster.clock)
     node = cluster.node(cache)
     id, secret = await cluster.token()
     assert await node.authenticate(secret, HERE) is not None
@@ -247,7 +247,7 @@ async def test_guessing_is_stopped_at_the_address_it_comes_from(cluster: Cluster
         for number in range(10_000):
             await cluster.first.authenticate(f"ncc_{number:016x}_x", "198.51.100.9")
     assert caught.value.retry_after > 0
-    assert cluster.database.asked - asked <= LOOKUP_BURST + 1
+    assert cluster.database.asked - asked <= MAX_LOOKUP_BURST + 1
     assert await cluster.first.authenticate(secret, HERE) is not None
 
 
@@ -260,7 +260,7 @@ async def test_an_id_that_is_nobodys_is_not_asked_for_again_and_fills_no_cache(
         assert await cluster.first.authenticate("ncc_0123456789abcdef_y", HERE) is None
     assert cluster.database.asked == asked
     assert cluster.cache.statistics()["entries"] == 0
-    monkeypatch.setattr("novacron.cluster.tokens.UNKNOWN_LIMIT", 3)
+    monkeypatch.setattr("novacron.cluster.tokens.component.MAX_UNKNOWN_IDS", 3)
     for number in range(5):
         await cluster.first.authenticate(f"ncc_{number}_x", HERE)
     assert len(cluster.first._unknown) == 3
@@ -273,13 +273,13 @@ async def test_lookups_do_not_pile_up_behind_a_slow_database(cluster: Cluster) -
         await cluster.first.authenticate(f"ncc_{number:016x}_x", HERE)
 
     async with trio.open_nursery() as nursery:
-        for number in range(LOOKUPS_AT_ONCE):
+        for number in range(MAX_CONCURRENT_LOOKUPS):
             nursery.start_soon(ask, number)
         await trio.testing.wait_all_tasks_blocked()
         with pytest.raises(ClusterTokensUnavailableError, match="cannot check"):
-            await ask(LOOKUPS_AT_ONCE)
+            await ask(MAX_CONCURRENT_LOOKUPS)
         gate.set()
-    await ask(LOOKUPS_AT_ONCE)
+    await ask(MAX_CONCURRENT_LOOKUPS)
 
 
 async def test_many_calls_with_one_new_token_ask_the_database_once(cluster: Cluster) -> None:
@@ -331,8 +331,8 @@ async def test_a_token_that_makes_no_sense_is_not_made(cluster: Cluster) -> None
 async def test_there_are_only_so_many_and_dead_ones_do_not_count(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert TOKEN_LIMIT > 2
-    monkeypatch.setattr("novacron.cluster.token_table.TOKEN_LIMIT", 2)
+    assert MAX_TOKENS > 2
+    monkeypatch.setattr("novacron.cluster.tokens.table.MAX_TOKENS", 2)
     first, _ = await cluster.token()
     await cluster.token(ttl=60.0)
     with pytest.raises(TokenLimitError, match="2 usable"):

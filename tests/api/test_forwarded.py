@@ -13,8 +13,8 @@ import trio
 import trio.testing
 
 from novacron.api.forwarded import ForwardedCalls
-from novacron.api.operations.answers.cluster import ReleasedName
 from novacron.api.operations.caller import Caller
+from novacron.api.operations.responses.cluster import ReleasedName
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
 from novacron.orchestration.hosts.calls import CALL
@@ -24,7 +24,7 @@ from tests.api.conftest import Node, running
 from tests.api.in_cluster import StrandedStandIn
 from tests.api.stand_ins import TASK_ID, OrchestrationStandIn
 from tests.api.test_component import serving
-from tests.api.test_streams import opened, refusal
+from tests.api.websocket.test_streams import opened, refusal
 from tests.orchestration.twins import Switchboard
 
 
@@ -58,7 +58,7 @@ async def pair(new_data_directory: Any) -> AsyncIterator[Pair]:
             nodes.append(node)
         a, b = nodes
         assert a.orchestration is not None
-        a.orchestration.machines.empty = True
+        a.orchestration.vms.empty = True
         a.orchestration.tasks.empty = True
         yield Pair(board, a, b)
 
@@ -74,9 +74,9 @@ async def test_a_machine_is_started_from_another_node_and_its_task_followed(pair
         pair.here.forwarder._tasks.clear()
         pair.there.tasks.advance("done")
         assert (await client.get(f"/api/v1/tasks/{TASK_ID}")).json()["state"] == "done"
-    [(verb, _, caller)] = pair.there.told
+    [(verb, _, caller)] = pair.there.peer_message
     assert (verb, caller) == ("start", f"token:{who}@a")
-    assert pair.here.told == []
+    assert pair.here.peer_message == []
     for node, actor in ((pair.a, f"token:{who}"), (pair.b, f"token:{who}@a")):
         begun, ended = pair.on_record(node, "vm.start")
         assert (begun["outcome"], ended["outcome"]) == ("started", "success")
@@ -141,7 +141,7 @@ async def call(pair: Pair, role: str, **changes: Any) -> dict[str, Any]:
     """What node b says to a call that a node sends of its own making."""
     caller = {"kind": "token", "name": "eve", "role": role, "resources": ["*"]}
     body = {"name": "vm.start", "request": {"vm": "web"}, "caller": caller} | changes
-    said: dict[str, Any] = await pair.here.peers.ask("b", CALL.method, body)
+    said: dict[str, Any] = await pair.here.peers.request("b", CALL.method, body)
     return said
 
 
@@ -151,7 +151,7 @@ async def test_the_machines_node_judges_by_itself(pair: Pair) -> None:
         assert said["problem"]["status"] == 403, role
     narrowed = {"kind": "token", "name": "eve", "role": "operator", "resources": ["tenant:blue"]}
     assert (await call(pair, "", caller=narrowed))["problem"]["status"] == 403
-    assert pair.there.told == []
+    assert pair.there.peer_message == []
     denied = pair.on_record(pair.b, "vm.start")
     assert {record["outcome"] for record in denied} == {"denied"}
     assert {record["actor"] for record in denied} == {"token:eve@a"}
@@ -214,11 +214,11 @@ async def test_a_console_and_a_port_are_reached_through_another_node(pair: Pair)
         async with opened(pair.a, "/vms/web/console") as stream:
             assert await stream.get_message() == b"login: "
             await stream.send_message(b"root\r")
-            assert await pair.there.machines.guest.receive_some() == b"root\r"
-            await pair.there.machines.guest.send_all(b"Password: ")
+            assert await pair.there.vms.guest.receive_some() == b"root\r"
+            await pair.there.vms.guest.send_all(b"Password: ")
             assert await stream.get_message() == b"Password: "
         async with opened(pair.a, "/vms/web/port/22") as stream:
-            guest = pair.there.machines.guest
+            guest = pair.there.vms.guest
             await stream.send_message(b"GET /")
             await stream.send_message(json.dumps({"end": True}))
             assert [await guest.receive_some(), await guest.receive_some()] == [b"GET /", b""]
@@ -241,7 +241,7 @@ async def test_files_go_both_ways_through_another_node(pair: Pair) -> None:
         ) as client:
             sent = await client.put("/nodes/b/images/upload?name=disk", content=b"x" * 3_000_000)
             assert (sent.status_code, sent.json()["task"]["id"]) == (202, TASK_ID)
-        assert pair.there.told[-1][-1] == 3_000_000
+        assert pair.there.peer_message[-1][-1] == 3_000_000
         async with opened(pair.a, "/vms/web/export") as stream:
             size = 0
             while isinstance(message := await stream.get_message(), bytes):
@@ -261,7 +261,7 @@ async def test_only_a_node_that_nobody_sees_can_be_removed(pair: Pair) -> None:
         removed = await client.delete("/api/v1/cluster/nodes/b")
         assert removed.json() == {"node_id": "b", "name": "b", "vms": ["web"], "fates": []}
     assert pair.a.network is not None
-    assert pair.a.network.forgotten == pair.here.failover.given_up == ["b"]
+    assert pair.a.network.retired_cas == pair.here.failover.given_up == ["b"]
     assert pair.a.state is not None
     assert pair.a.state.confirmed_removal == "b"
 
@@ -275,7 +275,7 @@ async def test_a_removal_that_a_peer_forwards_frees_no_vote(pair: Pair) -> None:
     await remove.handler(caller, remove.request_record().model_validate({"node": "b"}))
     assert pair.a.network is not None
     assert pair.a.state is not None
-    assert (pair.a.network.forgotten, pair.a.state.confirmed_removal) == (["b"], "")
+    assert (pair.a.network.retired_cas, pair.a.state.confirmed_removal) == (["b"], "")
 
 
 async def test_only_a_silent_nodes_name_is_released(pair: Pair) -> None:
@@ -298,7 +298,7 @@ async def test_a_silent_node_is_unknown_with_those_who_see_it(pair: Pair) -> Non
         up = (await client.get("/api/v1/cluster/nodes")).json()["nodes"][1]
         assert (up["status"], up["vms"]) == ("up", {"running": 1, "all": 1})
         pair.board.broken = True
-        pair.here.peers.sees = dict
+        pair.here.peers.round_trips = dict
         gone = (await client.get("/api/v1/cluster/nodes")).json()["nodes"][1]
     assert (gone["status"], gone["seen_by"], gone["not_seen_by"]) == ("unknown", [], ["a"])
     assert gone["vms"] == up["vms"], "what was known last"
@@ -346,8 +346,8 @@ async def test_a_vm_is_shown_from_the_catalog_while_its_dead_nodes_session_linge
 
     orchestration = pair.a.orchestration
     assert orchestration is not None
-    monkeypatch.setattr("novacron.api.rest.router.READ_PATIENCE_SECONDS", 0.01)
+    monkeypatch.setattr("novacron.api.rest.router.REMOTE_READ_TIMEOUT_SECONDS", 0.01)
     monkeypatch.setattr(orchestration.failover, "stranded", Stranded())
-    monkeypatch.setattr(orchestration.forwarder, "ask", hang)
+    monkeypatch.setattr(orchestration.forwarder, "forward", hang)
     async with calling(pair.a, Role.VIEWER) as client:
         assert (await client.get("/api/v1/vms/web")).json() == {"id": "its-id", "state": "unknown"}

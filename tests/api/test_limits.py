@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 import trio
 
-from novacron.api.rest.gate import Gate
+from novacron.api.gate import Gate
 from novacron.api.rest.router import Router
 from novacron.rates import Buckets
 from novacron.security import Role
-from novacron.security.audit.denials import PER_SOURCE
+from novacron.security.audit.denials import MAX_PER_SOURCE
 from tests.api.calling import calling, records
 from tests.api.conftest import Node
 
@@ -36,11 +36,11 @@ async def test_guessing_tokens_is_slowed_ten_times_and_each_guess_is_counted(nod
         guess = {"authorization": "Bearer nct_0_0"}
         codes = [(await client.get("/api/v1/status", headers=guess)).status_code for _ in range(30)]
     assert codes == [401, 401, *[429] * 28]
-    assert sum(r["outcome"] == "denied" for r in records(node)) == PER_SOURCE
+    assert sum(r["outcome"] == "denied" for r in records(node)) == MAX_PER_SOURCE
     await trio.to_thread.run_sync(node.security.audit.flush_denials_blocking)
     summary = records(node)[-1]
     assert summary["action"] == "audit.denials"
-    assert summary["details"]["sources"] == {"192.0.2.7": 30 - PER_SOURCE}
+    assert summary["details"]["sources"] == {"192.0.2.7": 30 - MAX_PER_SOURCE}
 
 
 async def test_a_body_above_the_limit_is_refused_by_its_announced_length(node: Node) -> None:

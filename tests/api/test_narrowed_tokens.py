@@ -15,7 +15,7 @@ from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.security import Role
 from tests.api.calling import calling, records
 from tests.api.conftest import Node
-from tests.api.test_transfers import request, requests
+from tests.api.operations.test_transfers import request, requests
 
 FULL_ID = "ab54" + "0" * 28
 
@@ -91,10 +91,10 @@ async def test_it_steers_its_own_transfers_alone(node: Node, inside: Path, verb:
     body = {"limit_bps": 7}
     async with narrowed(node, "tenant:acme") as client:
         assert (await client.post(f"/api/v1/transfers/ab54/{verb}", json=body)).status_code == 200
-        told = list(node.dwcp.told)
+        told = list(node.dwcp.peer_message)
         refused = await client.post(f"/api/v1/transfers/ab53/{verb}", json=body)
     assert refused.status_code == 403
-    assert node.dwcp.told == told
+    assert node.dwcp.peer_message == told
     *_, before, after = records(node)
     assert (before["action"], before["outcome"]) == (f"transfer.{verb}", "started")
     assert (after["action"], after["outcome"]) == (f"transfer.{verb}", "denied")

@@ -12,13 +12,13 @@ import pytest
 import trio
 
 from novacron.api.websocket import streams
-from novacron.cluster import state_tokens
-from novacron.cluster.state_tokens import API_TOKENS, StateTokens
-from novacron.cluster.token_lookups import LookupsLimitedError
+from novacron.cluster.tokens import state_tokens
+from novacron.cluster.tokens.lookups import LookupsLimitedError
+from novacron.cluster.tokens.state_tokens import API_TOKENS, StateTokens
 from novacron.log.redaction import mask
 from novacron.rates import Buckets
 from novacron.security import Role
-from novacron.security.access.token_policy import KEEP_DEAD
+from novacron.security.access.token_policy import RETENTION_SECONDS
 from novacron.security.errors import TokenLimitError
 from tests.api.calling import calling
 from tests.api.conftest import Node
@@ -77,7 +77,7 @@ async def test_a_token_of_a_voter_works_on_another_node_even_without_a_quorum(
                     await other.delete(route),
                 ):
                     assert refused.json()["code"] == "state.voter_required"
-                    assert second.service.name_of(first.id) in refused.json()["remedy"]
+                    assert second.service.display_name(first.id) in refused.json()["remedy"]
                 for client in voter, other:
                     missing = await client.delete("/api/v1/tokens/0123456789abcdef")
                     assert missing.status_code == 404
@@ -108,7 +108,7 @@ async def test_a_token_of_a_voter_works_on_another_node_even_without_a_quorum(
 async def test_a_revocation_ends_a_grpc_stream_on_another_node(
     node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(streams, "RECHECK", 0.05)
+    monkeypatch.setattr(streams, "TOKEN_RECHECK_SECONDS", 0.05)
     async with state_nodes(tmp_path, 2, voters=1) as (first, second):
         tokens, node.state = StateTokens(StateOf(first)), StateOf(second)
         made = await tokens.create("watcher", "viewer", created_by="test")
@@ -124,7 +124,7 @@ async def test_lookups_and_the_number_of_tokens_are_bounded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = [1e9]
-    monkeypatch.setattr(state_tokens, "TOKEN_LIMIT", 1)
+    monkeypatch.setattr(state_tokens, "MAX_TOKENS", 1)
     async with state_nodes(tmp_path, 1) as [only]:
         tokens = StateTokens(StateOf(only), now=lambda: now[0])
         made = await tokens.create("short", "viewer", 60, created_by="test")
@@ -138,7 +138,7 @@ async def test_lookups_and_the_number_of_tokens_are_bounded(
         assert await tokens.authenticate(made.secret, "192.0.2.7")
         assert await tokens.authenticate(made.secret + "x", "192.0.2.7") is None
 
-        now[0] += 61 + KEEP_DEAD
+        now[0] += 61 + RETENTION_SECONDS
         assert await tokens.authenticate(made.secret, "192.0.2.7") is None
         await tokens.create("next", "viewer", created_by="test")
         assert [row["name"] for row in await tokens.list()] == ["next"]

@@ -8,17 +8,17 @@ import pytest
 import trio
 import trio.testing
 
-from novacron.orchestration.events import KEPT, Events
 from novacron.orchestration.hosts import forwarder, restarts
 from novacron.orchestration.hosts.calls import CALL
 from novacron.security import Role
+from novacron.tasks.events import MAX_EVENTS, Events
 from tests.api.calling import calling
 from tests.api.grpc.client import connected, waited
 from tests.api.stand_ins import TASK_ID
 from tests.api.test_component import serving
-from tests.api.test_feed import take
 from tests.api.test_forwarded import Pair, pair  # noqa: F401
-from tests.api.test_streams import opened
+from tests.api.websocket.test_feed import take
+from tests.api.websocket.test_streams import opened
 
 TASK = f"/api/v1/tasks/{TASK_ID}"
 ITS_EVENTS = f"/events?kind=task&name={TASK_ID}"
@@ -30,7 +30,7 @@ def states(events: list[Any]) -> list[str]:
 
 async def test_events_from_zero_are_lost_only_once_one_was_dropped() -> None:
     events = Events()
-    for count in (0, KEPT, 1):
+    for count in (0, MAX_EVENTS, 1):
         for _ in range(count):
             events.publish("vm", "1", "web")
         assert (await events.read(0))["lost"] is (count == 1)
@@ -117,8 +117,8 @@ async def test_followers_leave_room_to_cancel_their_task(
     pair: Pair,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(forwarder, "AT_ONCE", 2)
-    monkeypatch.setattr(forwarder, "HELD_AT_ONCE", 1)
+    monkeypatch.setattr(forwarder, "MAX_CALLS", 2)
+    monkeypatch.setattr(forwarder, "MAX_LONG_POLLS", 1)
     monkeypatch.setattr(forwarder, "POLL_INTERVAL_SECONDS", 0.0)
     async with calling(pair.a, Role.OPERATOR) as client, trio.open_nursery() as nursery:
         await client.get(TASK)

@@ -61,12 +61,12 @@ ALLOWED_BLOCKING = {
     ("novacron/security/keys/pkcs11.py", "subprocess.Popen"): IN_A_WORKER,
     ("novacron/cluster/state/voters/process.py", "subprocess.Popen"): IN_A_WORKER,
     ("novacron/cli/node/doctor_offline.py", "subprocess.run"): "a command, without event loop",
-    ("novacron/cluster/state/voters/ability.py", "subprocess.run"): IN_A_WORKER,
+    ("novacron/cluster/state/voters/eligibility.py", "subprocess.run"): IN_A_WORKER,
     ("novacron/security/keys/pkcs11.py", "time.sleep"): IN_A_WORKER,
     ("novacron/cli/follower.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/vm/access.py", "time.sleep"): "a command has no event loop",
     (
-        "novacron/cluster/authority_client.py",
+        "novacron/cluster/trust/authority_client.py",
         "socket.create_connection",
     ): "a command has no event loop",
     ("novacron/cli/security/rotation.py", "time.sleep"): "a command has no event loop",
@@ -74,7 +74,10 @@ ALLOWED_BLOCKING = {
     ("novacron/cli/node/logs.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/cluster/setup.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/systemd_service.py", "subprocess.run"): "a command has no event loop",
-    ("novacron/cluster/host_settings.py", "socket.getaddrinfo"): "a command has no event loop",
+    (
+        "novacron/cluster/trust/host_settings.py",
+        "socket.getaddrinfo",
+    ): "a command has no event loop",
     ("novacron/cli/security/token.py", "time.sleep"): "a command has no event loop",
     ("novacron/cli/watch.py", "time.sleep"): "a command has no event loop",
 }

@@ -11,14 +11,14 @@ from typing import Any
 import pytest
 
 from bench import __main__ as entry
-from bench import amst, amst_files
-from bench.amst_pair import (
-    Setup,
+from bench.amst import files, loopback
+from bench.amst.pair import (
+    LinkSetup,
     Worker,
-    joined,
+    open_link,
     parse_counts,
     parse_size,
-    transfer,
+    run_transfer,
     write_certificate,
     write_random,
 )
@@ -43,22 +43,22 @@ def source(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.parametrize(
     "setup",
     [
-        Setup(encrypt=False, congestion="reno"),
-        Setup(encrypt=True, streams=3, threads=1, chunk_bytes=65536),
-        Setup(protocol=1, congestion="reno"),
+        LinkSetup(encrypt=False, congestion="reno"),
+        LinkSetup(encrypt=True, streams=3, threads=1, chunk_bytes=65536),
+        LinkSetup(protocol=1, congestion="reno"),
     ],
     ids=["clear", "sealed", "v1"],
 )
 def test_two_processes_move_bytes_and_count_their_cpu_time(
-    setup: Setup, mapped: bool, source: Path, no_leaks: None
+    setup: LinkSetup, mapped: bool, source: Path, no_leaks: None
 ) -> None:
     target = source.with_name("target")
     if setup.protocol == 1:
         certificate = source.with_name("certificate")
         write_certificate(certificate)
         setup = replace(setup, certificate=str(certificate))
-    with joined(setup, source, target, mapped=mapped) as ends:
-        moved = transfer(ends, source, timeout=DEADLINE)
+    with open_link(setup, source, target, mapped=mapped) as ends:
+        moved = run_transfer(ends, source, timeout=DEADLINE)
     assert target.read_bytes() == source.read_bytes()
     assert moved.seconds > 0
     assert moved.sender_cpu_seconds > 0
@@ -71,8 +71,8 @@ def test_two_processes_move_bytes_and_count_their_cpu_time(
 
 def test_a_file_gets_its_name_when_it_is_durable(source: Path) -> None:
     part, target = source.with_name(".part"), source.with_name("target")
-    with joined(Setup(), source, part, mapped=False) as ends:
-        moved = transfer(ends, source, timeout=DEADLINE, rename=target)
+    with open_link(LinkSetup(), source, part, mapped=False) as ends:
+        moved = run_transfer(ends, source, timeout=DEADLINE, rename=target)
     assert target.read_bytes() == source.read_bytes()
     assert not part.exists()
     assert moved.durable_seconds is not None
@@ -85,19 +85,19 @@ def test_changed_bytes_are_found(source: Path) -> None:
     data[-1] ^= 1
     other.write_bytes(data)
     with (
-        joined(Setup(), source, source.with_name("target")) as ends,
+        open_link(LinkSetup(), source, source.with_name("target")) as ends,
         pytest.raises(BenchError, match="AMST changed bytes"),
     ):
-        transfer(ends, other, timeout=DEADLINE)
+        run_transfer(ends, other, timeout=DEADLINE)
 
 
 def test_a_worker_that_fails_is_told_with_its_last_words(source: Path, no_leaks: None) -> None:
     with Worker("sender") as worker, pytest.raises(BenchError, match="has no attribute 'dance'"):
-        worker.do("dance")
-    with joined(Setup(), source, source.with_name("target")) as ends:
-        ends.receiver.do("expect")
+        worker.call("dance")
+    with open_link(LinkSetup(), source, source.with_name("target")) as ends:
+        ends.receiver.call("expect")
         with pytest.raises(BenchError, match=r"receiver did not answer within 0\.1 s"):
-            ends.receiver.do("finish", 0.1, within=DEADLINE)
+            ends.receiver.call("finish", 0.1, within=DEADLINE)
 
 
 def test_sizes_and_numbers_are_read() -> None:
@@ -137,10 +137,10 @@ def test_amst_prints_one_json_object_with_its_figures(
     assert result["ratio_raw"] == pytest.approx(best["amst_raw"] / best["iperf3"], rel=0.01)
     assert set(result["cpu_s_per_gib"]) == {"iperf3", "raw", "aead", "pipe"}
     assert min(result["v1_gbps"], result["copy_s_per_gib"]) > 0
-    text = amst.as_text(result)
+    text = loopback.as_text(result)
     assert "AMST sealed" in text
     assert f"in the clear {result['ratio_raw']:.3f}" in text
-    amst.plot(result, tmp_path / "amst.svg")
+    loopback.plot(result, tmp_path / "amst.svg")
 
 
 def test_amst_files_prints_one_json_object_with_its_figures(
@@ -155,10 +155,10 @@ def test_amst_files_prints_one_json_object_with_its_figures(
     best = max(result["gridftp_gbps"].values())
     assert result["ratio_gridftp"] == pytest.approx(result["amst_raw_gbps"]["2"] / best, rel=0.02)
     assert result["ratio_cp"] > 0
-    text = amst_files.as_text(result)
+    text = files.as_text(result)
     assert "GridFTP -p 16" in text
     assert f"best of GridFTP: {result['ratio_gridftp']:.3f}" in text
-    amst_files.plot(result, tmp_path / "files.svg")
+    files.plot(result, tmp_path / "files.svg")
 
 
 @pytest.mark.parametrize("subject", ["amst", "amst-files"])
@@ -181,6 +181,6 @@ def test_a_bench_that_cannot_measure_says_why(
 def test_an_algorithm_that_cannot_be_used_is_told(
     tmp_path: Path, source: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    run_ = amst._Measurement(tmp_path, MIB, 65536, 1)
+    run_ = loopback._Measurement(tmp_path, MIB, 65536, 1)
     with pytest.raises(BenchError, match="nonesuch cannot be used here"):
-        run_._amst(Series(0), ("raw", 1), Setup(congestion="nonesuch"))
+        run_._run_amst(Series(0), ("raw", 1), LinkSetup(congestion="nonesuch"))

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from bench import __main__ as entry
-from bench import amst_wan
-from bench.amst_wan import Cell, seconds_to
+from bench.amst import wan
+from bench.amst.wan import PathConditions, time_to_reach
 from tests.lab.privilege import needs_lab
 
 pytestmark = pytest.mark.slow
@@ -22,10 +22,10 @@ def test_the_time_to_a_goodput_is_when_half_a_second_had_it_first() -> None:
     # 1 Mbit/s for a second, then 10.
     moments = [(n / 10, n * MBIT // 10) for n in range(11)]
     moments += [(1 + n / 10, MBIT + n * MBIT) for n in range(1, 21)]
-    assert seconds_to(moments, 0.9) == 0.5
-    assert seconds_to(moments, 9.9) == 1.5
-    assert seconds_to(moments, 10.1) is None
-    assert seconds_to([], 1.0) is None
+    assert time_to_reach(moments, 0.9) == 0.5
+    assert time_to_reach(moments, 9.9) == 1.5
+    assert time_to_reach(moments, 10.1) is None
+    assert time_to_reach([], 1.0) is None
 
 
 def one(mbps: float, seconds: float = 8.0) -> dict[str, Any]:
@@ -50,7 +50,7 @@ def cell() -> dict[str, Any]:
         "16": one(80.0),
         "64": one(70.0),
     }
-    return amst_wan._row(Cell(5.0, 0.01, 20.0), found, 3)
+    return wan._build_row(PathConditions(5.0, 0.01, 20.0), found, 3)
 
 
 def test_a_cell_compares_the_controller_with_the_best_fixed_number_and_with_tcp() -> None:
@@ -74,13 +74,13 @@ def test_text_and_drawing_show_every_cell(tmp_path: Path) -> None:
         "ratio_to_tcp": ratios,
         "slow_stream": {**slow, "last_percent_share": 0.02},
     }
-    text = amst_wan.as_text(result)
+    text = wan.as_text(result)
     assert "(3 packets missed)" in text
     assert "0.950 of the other seven alone" in text
     assert "the last 1 % took 2.0 % of the time" in text
     environment = {"commit": None, "cpu": "c", "cores": 2, "kernel": "6", "python": "3"}
     path = tmp_path / "wan.svg"
-    amst_wan.plot({**result, "environment": {**environment, "date": "2026-01-01T00:00:00Z"}}, path)
+    wan.plot({**result, "environment": {**environment, "date": "2026-01-01T00:00:00Z"}}, path)
     assert path.stat().st_size > 0
 
 
@@ -106,10 +106,10 @@ def test_a_grid_that_makes_no_sense_is_refused(
 def test_amst_wan_prints_one_json_object_with_its_figures(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, no_leaks: None
 ) -> None:
-    monkeypatch.setattr(amst_wan, "FIXED", (4,))
+    monkeypatch.setattr(wan, "FIXED_STREAMS", (4,))
     # What is left to a stream at a tenth of this rate is soon over.
-    monkeypatch.setattr(amst_wan, "_SLOW_STREAMS", 3)
-    monkeypatch.setattr(amst_wan, "_SLOW_MBPS", 60.0)
+    monkeypatch.setattr(wan, "_SLOW_STREAMS", 3)
+    monkeypatch.setattr(wan, "_SLOW_MBPS", 60.0)
     arguments = ["--seconds", "2", "--rate", "50", "--delays", "2", "--losses", "0"]
     arguments += ["--flows", "0", "--congestion", "reno", "--json"]
     assert entry.main(["amst-wan", *arguments]) == 0

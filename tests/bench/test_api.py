@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from bench import __main__ as entry
-from bench import api
+from bench.api import calls
 
 pytestmark = pytest.mark.slow
 
@@ -25,6 +25,6 @@ def test_rest_and_grpc_are_measured_beside_their_libraries(tmp_path: Path) -> No
 def test_refusals_are_not_counted_as_answers(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setitem(api.PATHS, "grpc", "/novacron.v1.NovaCron/Nothing")
+    monkeypatch.setitem(calls.PATHS, "grpc", "/novacron.v1.NovaCron/Nothing")
     assert entry.main([*BRIEF, "grpc"]) == 1
     assert "not every call was answered" in capsys.readouterr().err

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bench.api_events import measure_events
+from bench.api.events import measure_events
 
 pytestmark = pytest.mark.slow
 

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from bench import __main__ as entry
-from bench import boot, parallel, stress
-from bench.graphs import Graph, Node, reference
+from bench.boot import parallel, ready, stress
+from bench.boot.graphs import Graph, Node, reference_graph
 
 pytestmark = pytest.mark.slow
 
@@ -31,7 +31,9 @@ BOOT: dict[str, Any] = {
 
 
 def test_speedup_limit_and_efficiency_follow_from_the_seconds() -> None:
-    row = parallel.figures(reference(), {"sequential": 17.4, "level": 9.8, "dataflow": 8.4})
+    row = parallel.result_row(
+        reference_graph(), {"sequential": 17.4, "level": 9.8, "dataflow": 8.4}
+    )
     assert row["limit"] == 2.0843
     assert row["speedup"] == 2.0714
     assert row["efficiency"] == pytest.approx(17.4 / 8.4 / (17.3 / 8.3), abs=1e-4)
@@ -44,8 +46,8 @@ def test_the_schedules_run_in_the_real_engine_and_none_is_quicker_than_its_graph
         "two",
         (Node("a", "core", 0.05), Node("b", "core", 0.05), Node("c", "services", 0.01, ("a",))),
     )
-    row = parallel._measured(graph, repeat=1)
-    assert row["sequential"] >= graph.work
+    row = parallel._measure_graph(graph, repeat=1)
+    assert row["sequential"] >= graph.total_seconds
     assert row["dataflow"] >= graph.critical_path
     assert row["level"] >= graph.critical_path
 
@@ -81,9 +83,11 @@ def test_a_bench_that_cannot_measure_says_why(
 
 
 def test_text_of_each_bench_names_its_figures() -> None:
-    assert "boot p50 / floor p50: 1.000" in boot.as_text(BOOT)
-    assert "boot p50 / etcd p50: 0.500" in boot.as_text(BOOT)
-    row = parallel.figures(reference(), {"sequential": 17.4, "level": 9.8, "dataflow": 8.4})
+    assert "boot p50 / floor p50: 1.000" in ready.as_text(BOOT)
+    assert "boot p50 / etcd p50: 0.500" in ready.as_text(BOOT)
+    row = parallel.result_row(
+        reference_graph(), {"sequential": 17.4, "level": 9.8, "dataflow": 8.4}
+    )
     assert "reference" in parallel.as_text({"graphs": [row]})
     size = {
         "components": 10,
@@ -105,7 +109,9 @@ def test_each_bench_draws_its_result(tmp_path: Path, suffix: str) -> None:
         "python": "3",
         "date": "2026-01-01T00:00:00Z",
     }
-    row = parallel.figures(reference(), {"sequential": 17.4, "level": 9.8, "dataflow": 8.4})
+    row = parallel.result_row(
+        reference_graph(), {"sequential": 17.4, "level": 9.8, "dataflow": 8.4}
+    )
     size = {
         "components": 10,
         "start_us_per_component": 40.0,
@@ -113,7 +119,7 @@ def test_each_bench_draws_its_result(tmp_path: Path, suffix: str) -> None:
         "peak_mib": 30.0,
     }
     for module, result in (
-        (boot, BOOT),
+        (ready, BOOT),
         (parallel, {"graphs": [row]}),
         (stress, {"sizes": [size]}),
     ):

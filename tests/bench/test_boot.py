@@ -7,7 +7,7 @@ import json
 import pytest
 
 from bench import __main__ as entry
-from bench import boot
+from bench.boot import ready
 
 pytestmark = pytest.mark.slow
 
@@ -15,9 +15,9 @@ pytestmark = pytest.mark.slow
 def test_a_boot_is_measured_against_a_floor_of_exactly_its_modules(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(boot, "_WARM_UP", 0)
-    monkeypatch.setattr(boot, "_IDLE_SECONDS", 0.0)
-    monkeypatch.setattr(boot, "_FEWEST", 1)
+    monkeypatch.setattr(ready, "_WARM_UP_RUNS", 0)
+    monkeypatch.setattr(ready, "_IDLE_SECONDS", 0.0)
+    monkeypatch.setattr(ready, "_MIN_SAMPLES", 1)
     assert entry.main(["boot", "--runs", "1", "--json"]) == 0
     result = json.loads(capsys.readouterr().out)
     for name in ("import_floor", "boot", "first_boot", "boot_seen_from_outside", "stop_ms"):

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from bench import cache
+from bench.backends import cache
 from bench.harness import run_worker
 from bench.servers.redis import RedisServer
 
@@ -23,5 +23,5 @@ def test_nodes_find_what_was_filled_in_for_them() -> None:
             "tasks": 1,
             "seconds": 0.05,
         }
-        cache.fill(server)
-        assert run_worker("bench.cache_worker", request, timeout=120)["rate"] > 0
+        cache.populate_redis(server)
+        assert run_worker("bench.backends.cache_worker", request, timeout=120)["rate"] > 0

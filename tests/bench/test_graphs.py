@@ -6,8 +6,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bench.graphs import Graph, Node, node_graph, random_graph, reference, reference_whole
-from bench.stress import no_ops
+from bench.boot.graphs import (
+    Graph,
+    Node,
+    full_reference_graph,
+    node_graph,
+    random_graph,
+    reference_graph,
+)
+from bench.boot.stress import no_op_graph
 from tests.boot.reports import small_report
 
 
@@ -27,15 +34,15 @@ def simulated(graph: Graph) -> float:
 
 
 def test_the_reference_graph_allows_what_its_times_allow() -> None:
-    graph = reference()
-    assert graph.work == pytest.approx(17.3)
+    graph = reference_graph()
+    assert graph.total_seconds == pytest.approx(17.3)
     assert graph.critical_path == pytest.approx(8.3)
-    assert graph.limit == pytest.approx(2.084, abs=0.001)
+    assert graph.max_speedup == pytest.approx(2.084, abs=0.001)
 
 
 def test_the_whole_reference_graph_adds_pre_init() -> None:
-    graph = reference_whole()
-    assert graph.work == pytest.approx(19.6)
+    graph = full_reference_graph()
+    assert graph.total_seconds == pytest.approx(19.6)
     assert graph.critical_path == pytest.approx(10.3)
 
 
@@ -48,13 +55,13 @@ def test_a_random_graph_is_the_same_each_time_and_its_critical_path_is_what_data
     assert graph == random_graph(components, seed)
     assert len(graph.nodes) == components
     assert graph.critical_path == pytest.approx(simulated(graph))
-    assert 1.0 - 1e-9 <= graph.limit <= components + 1e-9
+    assert 1.0 - 1e-9 <= graph.max_speedup <= components + 1e-9
 
 
 def test_scaling_changes_times_and_nothing_else() -> None:
-    graph = reference().scaled(0.5)
-    assert graph.work == pytest.approx(17.3 / 2)
-    assert graph.limit == pytest.approx(reference().limit)
+    graph = reference_graph().scaled(0.5)
+    assert graph.total_seconds == pytest.approx(17.3 / 2)
+    assert graph.max_speedup == pytest.approx(reference_graph().max_speedup)
 
 
 def test_a_graph_survives_json() -> None:
@@ -71,7 +78,7 @@ def test_the_nodes_graph_is_its_reports() -> None:
 
 @pytest.mark.parametrize("components", [1, 3, 100, 1000])
 def test_no_ops_fill_the_phases_and_depend_only_within_them(components: int) -> None:
-    graph = no_ops(components)
+    graph = no_op_graph(components)
     phases = {node.name: node.phase for node in graph.nodes}
     assert len(phases) == components
     for node in graph.nodes:

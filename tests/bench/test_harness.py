@@ -10,17 +10,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from bench.floor import third_party
+from bench.boot.floor import filter_third_party
 from bench.harness import (
     BenchError,
     child_environment,
-    environment,
-    interleaved,
+    describe_environment,
     percentile,
     percentiles,
+    run_interleaved,
     run_worker,
 )
-from bench.node import cpu_seconds
+from bench.nodes.node import cpu_seconds
 
 
 def test_percentiles_of_a_known_series() -> None:
@@ -52,7 +52,7 @@ def test_no_values_have_no_percentile() -> None:
 
 def test_subjects_take_turns_and_neither_always_comes_first() -> None:
     calls: list[str] = []
-    interleaved([lambda: calls.append("a"), lambda: calls.append("b")], runs=3, warm_up=1)
+    run_interleaved([lambda: calls.append("a"), lambda: calls.append("b")], runs=3, warm_up=1)
     assert "".join(calls) == "abbaabba"
 
 
@@ -72,20 +72,20 @@ def test_a_child_is_not_told_of_our_settings_or_of_switches_that_slow_python_dow
 
 
 def test_the_environment_names_what_a_figure_depends_on() -> None:
-    found = json.loads(json.dumps(environment()))
+    found = json.loads(json.dumps(describe_environment()))
     assert {"commit", "modified", "cpu", "cores", "kernel", "python"} <= set(found)
     assert found["cores"] == len(os.sched_getaffinity(0))
 
 
 def test_a_worker_that_fails_is_reported_with_what_it_said() -> None:
     with pytest.raises(BenchError, match=r"bench\.engine failed:\n(.|\n)*KeyError"):
-        run_worker("bench.engine", {}, timeout=120)
+        run_worker("bench.boot.engine", {}, timeout=120)
 
 
 def test_only_modules_of_third_parties_make_the_floor() -> None:
     names = ["trio", "trio._core", "json", "novacron.boot", "__main__", "_distutils_hack"]
     names += ["__editable___novacron_0_1_0_finder", "_cython_3_3_0", "_cffi_backend"]
-    assert third_party(names) == ["trio", "trio._core", "_cffi_backend"]
+    assert filter_third_party(names) == ["trio", "trio._core", "_cffi_backend"]
 
 
 def test_the_floor_imports_what_it_is_told_and_says_what_differs(tmp_path: object) -> None:
@@ -93,7 +93,7 @@ def test_the_floor_imports_what_it_is_told_and_says_what_differs(tmp_path: objec
     with open(file, "w") as output:
         json.dump(["sortedcontainers", "no_such_module"], output)
     result = subprocess.run(
-        [sys.executable, "-m", "bench.floor", file],
+        [sys.executable, "-m", "bench.boot.floor", file],
         capture_output=True,
         text=True,
         check=True,

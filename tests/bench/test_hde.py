@@ -9,21 +9,21 @@ from typing import Any
 import pytest
 
 from bench import __main__ as entry
-from bench import hde, zstd_adapt
 from bench.harness import BenchError
-from bench.hde_data import MIB, Dataset, write_dirty
-from bench.hde_link import KINDS, SHORT, Place, parse_kinds, standing
-from bench.hde_pair import ADAPTIVE, ALONE, FIXED, Moved, paired
+from bench.hde import adaptive, zstd_adapt
+from bench.hde.data import MIB, Dataset, write_dirty
+from bench.hde.link import KINDS, KINDS_BY_OPTION, OpenLink, emulate_link, parse_kinds
+from bench.hde.pair import ADAPTIVE, FIXED, WITHOUT_BASE, TransferResult, start_pair
 from tests.lab.privilege import needs_lab
 
 pytestmark = pytest.mark.slow
 
-LOOPBACK = SHORT["loopback"]
+LOOPBACK = KINDS_BY_OPTION["loopback"]
 DEADLINE = 120.0
 
 
-def moved(seconds: float, wire: int = 100) -> list[Moved]:
-    return [Moved(seconds * factor, wire, 0.1, {}) for factor in (3, 1, 0.5)]
+def moved(seconds: float, wire: int = 100) -> list[TransferResult]:
+    return [TransferResult(seconds * factor, wire, 0.1, {}) for factor in (3, 1, 0.5)]
 
 
 def some_cell(**changes: float) -> dict[str, Any]:
@@ -37,7 +37,7 @@ def some_cell(**changes: float) -> dict[str, Any]:
     }
     ways = {name: moved(value) for name, value in (seconds | changes).items()}
     data = Dataset("logs", MIB, Path("source"))
-    return {"data": "logs", "link": "loopback"} | hde.figures(data, ways, {})
+    return {"data": "logs", "link": "loopback"} | adaptive.summarize_cell(data, ways, {})
 
 
 def test_a_cell_compares_medians_with_the_best_codec_alone_and_with_zstd_adapt() -> None:
@@ -56,33 +56,33 @@ def test_a_cell_compares_medians_with_the_best_codec_alone_and_with_zstd_adapt()
 def test_a_way_that_failed_has_no_seconds_and_its_error() -> None:
     data = Dataset("dirty-8", MIB, Path("source"), base=Path("base"))
     ways = {"adaptive": moved(2.0, 50), "raw": moved(1.0), "zstd1_alone": moved(1.0, 200)}
-    row = hde.figures(data, ways, {"lz4": "it broke"})
+    row = adaptive.summarize_cell(data, ways, {"lz4": "it broke"})
     assert (row["lz4_s"], row["zstd_adapt_s"]) == (None, None)
     assert (row["best_fixed"], row["ratio_to_best"]) == ("raw", 0.5)
     assert (row["verified"], row["errors"]) == (False, {"lz4": "it broke"})
     assert row["wire_to_zstd1_alone"] == 0.25
-    nothing = hde.figures(data, {}, {"adaptive": "it broke"})
+    nothing = adaptive.summarize_cell(data, {}, {"adaptive": "it broke"})
     assert (nothing["best_fixed"], nothing["ratio_to_best"], nothing["wire_bytes"]) == (None,) * 3
 
 
 def test_the_summary_is_of_the_worst_cell_and_the_geometric_mean() -> None:
     cells = [some_cell(), some_cell(zstd1=8.0, raw=8.0, lz4=8.0, zstd3=8.0)]
     cells[1] |= {"data": "dirty-8", "link": "10 Mbit/s", "wire_to_zstd1_alone": 0.3}
-    top = hde.summary(cells)
+    top = adaptive.summarize(cells)
     assert (top["worst_ratio_to_best"], top["worst_cell"]) == (0.95, "logs, loopback")
     assert top["geomean_ratio_to_best"] == pytest.approx((0.95 * 4) ** 0.5, abs=1e-4)
     assert top["dirty_wire_to_zstd1_alone"] == {"dirty-8": 0.3}
-    assert hde.summary([])["geomean_ratio_to_best"] is None
-    assert hde.summary([])["worst_ratio_to_best"] is None
+    assert adaptive.summarize([])["geomean_ratio_to_best"] is None
+    assert adaptive.summarize([])["worst_ratio_to_best"] is None
 
 
 def test_short_transfers_are_measured_more_often() -> None:
-    assert hde.rounds_of(LOOPBACK, None, 5.0) == LOOPBACK.rounds
-    assert hde.rounds_of(LOOPBACK, None, 20.0) == 2
-    assert hde.rounds_of(LOOPBACK, None, 100.0) == 1
-    assert hde.rounds_of(LOOPBACK, None, 1e-6) == 15
-    assert hde.rounds_of(SHORT["10m"], None, 2.0) == 3
-    assert hde.rounds_of(LOOPBACK, 2, 1e-6) == 2
+    assert adaptive.choose_rounds(LOOPBACK, None, 5.0) == LOOPBACK.rounds
+    assert adaptive.choose_rounds(LOOPBACK, None, 20.0) == 2
+    assert adaptive.choose_rounds(LOOPBACK, None, 100.0) == 1
+    assert adaptive.choose_rounds(LOOPBACK, None, 1e-6) == 15
+    assert adaptive.choose_rounds(KINDS_BY_OPTION["10m"], None, 2.0) == 3
+    assert adaptive.choose_rounds(LOOPBACK, 2, 1e-6) == 2
 
 
 def test_links_are_named_shortly() -> None:
@@ -103,13 +103,13 @@ def test_each_way_moves_the_same_bytes_over_a_link_of_its_own(
     data: Dataset, tmp_path: Path, no_leaks: None
 ) -> None:
     target = tmp_path / "target"
-    with paired(Place(LOOPBACK)) as ends:
+    with start_pair(OpenLink(LOOPBACK)) as ends:
         wire = {
-            way.name: ends.move(data, way, target, DEADLINE).wire_bytes
-            for way in (ADAPTIVE, *FIXED, ALONE)
+            way.name: ends.transfer(data, way, target, DEADLINE).wire_bytes
+            for way in (ADAPTIVE, *FIXED, WITHOUT_BASE)
         }
         assert not target.exists()
-        peer = zstd_adapt.move(data, ends.place, target, ends.congestion, DEADLINE)
+        peer = zstd_adapt.transfer(data, ends.place, target, ends.congestion, DEADLINE)
     assert not target.exists()
     # Eight words a page: the difference is some fiftieth of the content, with which all begin.
     assert max(wire[way.name] for way in (ADAPTIVE, *FIXED)) < data.size / 20
@@ -122,30 +122,30 @@ def test_changed_bytes_and_a_missing_file_are_found(
     data: Dataset, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, no_leaks: None
 ) -> None:
     target = tmp_path / "target"
-    with paired(Place(LOOPBACK)) as ends:
-        monkeypatch.setattr(zstd_adapt, "same_bytes", lambda one, other: False)
+    with start_pair(OpenLink(LOOPBACK)) as ends:
+        monkeypatch.setattr(zstd_adapt, "files_equal", lambda one, other: False)
         with pytest.raises(BenchError, match="zstd changed bytes of dirty-8"):
-            zstd_adapt.move(data, ends.place, target, "", DEADLINE)
+            zstd_adapt.transfer(data, ends.place, target, "", DEADLINE)
         gone = Dataset("gone", MIB, tmp_path / "gone")
         with pytest.raises(BenchError, match="No such file"):
-            zstd_adapt.move(gone, ends.place, target, "", DEADLINE)
+            zstd_adapt.transfer(gone, ends.place, target, "", DEADLINE)
         target.unlink(missing_ok=True)
         with pytest.raises(BenchError, match=r"No such file or directory: .*gone"):
-            ends.move(gone, ADAPTIVE, target, DEADLINE)
+            ends.transfer(gone, ADAPTIVE, target, DEADLINE)
         target.unlink(missing_ok=True)
         ends.reset()
-        assert ends.move(data, ADAPTIVE, target, DEADLINE).wire_bytes > 0
+        assert ends.transfer(data, ADAPTIVE, target, DEADLINE).wire_bytes > 0
 
 
 def test_a_way_that_fails_is_reported_and_the_others_are_measured(
     data: Dataset, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def fails(*args: object) -> Moved:
+    def fails(*args: object) -> TransferResult:
         raise BenchError("it broke")
 
-    monkeypatch.setattr(zstd_adapt, "move", fails)
-    with paired(Place(LOOPBACK)) as ends:
-        row = hde.cell(ends, data, tmp_path / "target", 1)
+    monkeypatch.setattr(zstd_adapt, "transfer", fails)
+    with start_pair(OpenLink(LOOPBACK)) as ends:
+        row = adaptive.measure_cell(ends, data, tmp_path / "target", 1)
     assert row["errors"] == {"zstd_adapt": "it broke"}
     assert row["ratio_to_best"] > 0
     assert (row["data"], row["link"], row["rounds"]) == ("dirty-8", "loopback", 1)
@@ -156,15 +156,15 @@ def test_a_way_that_fails_is_reported_and_the_others_are_measured(
 def test_a_link_with_a_rate_holds_what_is_sent_to_it(
     name: str, data: Dataset, tmp_path: Path, no_leaks: None
 ) -> None:
-    kind = SHORT[name]
+    kind = KINDS_BY_OPTION[name]
     assert kind.rate_bps is not None
-    with standing(kind) as place, paired(place) as ends:
-        for way in (FIXED[0], ALONE):
-            result = ends.move(data, way, tmp_path / "target", DEADLINE)
+    with emulate_link(kind) as place, start_pair(place) as ends:
+        for way in (FIXED[0], WITHOUT_BASE):
+            result = ends.transfer(data, way, tmp_path / "target", DEADLINE)
             # What may pass at once, after a pause, is no more than this.
             burst = max(64 * 1024, kind.rate_bps / 8 * 0.004) + 64 * 1024
             assert result.seconds > (result.wire_bytes - burst) * 8 / kind.rate_bps
-        peer = zstd_adapt.move(data, place, tmp_path / "target", ends.congestion, DEADLINE)
+        peer = zstd_adapt.transfer(data, place, tmp_path / "target", ends.congestion, DEADLINE)
     assert peer.seconds > (peer.wire_bytes - burst) * 8 / kind.rate_bps
 
 
@@ -190,10 +190,10 @@ def test_hde_prints_one_json_object_with_its_figures(
     assert result["worst_ratio_to_best"] == min(ratios)
     assert result["geomean_ratio_to_best"] > 0
     assert (result["left_out"], result["micro"]) == ([], None)
-    text = hde.as_text(result)
+    text = adaptive.as_text(result)
     assert "zeros" in text
     assert f"worst {min(ratios):.3f}" in text
-    hde.plot(result, tmp_path / "hde.svg")
+    adaptive.plot(result, tmp_path / "hde.svg")
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from bench import loop_meter
-from bench.loop_meter import Instrument, Meter
+from bench.nodes import loop_meter
+from bench.nodes.loop_meter import Instrument, StallMeter
 
 STALL = 0.1
 
@@ -26,11 +26,11 @@ class Clock:
 
 
 @pytest.fixture
-def meter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Meter]:
+def meter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[StallMeter]:
     """Of a loop in which one task of two took :data:`STALL` for a step."""
     clock = Clock()
     monkeypatch.setattr(loop_meter, "time", SimpleNamespace(perf_counter_ns=clock.perf_counter_ns))
-    meter = Meter(tmp_path / "meter")
+    meter = StallMeter(tmp_path / "meter")
 
     async def stalls() -> None:
         await trio.lowlevel.checkpoint()
@@ -47,13 +47,13 @@ def meter(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Meter]:
     meter.close()
 
 
-def test_a_task_that_blocks_is_seen_with_its_name(meter: Meter) -> None:
+def test_a_task_that_blocks_is_seen_with_its_name(meter: StallMeter) -> None:
     worst = meter.worst()
     assert worst.step == STALL
     assert "stalls" in worst.task
     assert worst.steps > 2
 
 
-def test_a_reset_forgets(meter: Meter) -> None:
+def test_a_reset_forgets(meter: StallMeter) -> None:
     meter.reset()
     assert meter.worst() == (0.0, 0.0, "", 0)

@@ -5,7 +5,7 @@ import math
 
 import pytest
 
-from bench.migrate import as_text, compared
+from bench.vm.migrate import as_text, summarize
 
 pytestmark = pytest.mark.slow
 
@@ -15,7 +15,7 @@ def moved(seconds, size, **more):
 
 
 def test_each_ratio_is_to_the_peer_that_is_best_at_it():
-    cell = compared(
+    cell = summarize(
         {
             "ours": [moved(seconds, 100, bytes_per_resent_page=200) for seconds in (1, 2, 9)],
             "multifd": [moved(4, 800, bytes_per_resent_page=4000)],
@@ -32,7 +32,7 @@ def test_each_ratio_is_to_the_peer_that_is_best_at_it():
 
 
 def test_a_cell_in_which_nobody_comes_to_an_end_is_shown_as_such():
-    cell = compared({name: [{"seconds": math.inf}] for name in ("ours", "xbzrle")})
+    cell = summarize({name: [{"seconds": math.inf}] for name in ("ours", "xbzrle")})
     assert json.loads(json.dumps(cell, allow_nan=False))["ratio_seconds"] is None
     cell |= {"link_gbps": 0.1, "guest": "512 words", "limit_seconds": 73}
     assert as_text({"cells": [cell]}).count("no end within 73 s") == 2

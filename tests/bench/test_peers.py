@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from bench import file_peers, gridftp, iperf3, processes
-from bench.file_peers import Move, same_bytes
+from bench import processes
+from bench.amst import file_peers, gridftp, iperf3
+from bench.amst.file_peers import CopyResult, verify_copy
 from bench.harness import BenchError
-from bench.processes import Measured
+from bench.processes import MeasuredProcess
 
 pytestmark = pytest.mark.slow
 
@@ -60,14 +61,14 @@ def test_iperf3_refusing_is_told_with_its_own_words() -> None:
 @pytest.mark.parametrize("streams", [1, 4, 16])
 def test_gridftp_moves_a_file_over_parallel_streams(streams: int, source: Path) -> None:
     target = source.with_name("copy")
-    moved = gridftp.move(source, target, streams=streams, timeout=DEADLINE)
+    moved = gridftp.time_transfer(source, target, streams=streams, timeout=DEADLINE)
     assert target.read_bytes() == source.read_bytes()
     assert min(moved.gbps, moved.seconds, moved.cpu_s_per_gib) > 0
     assert "globus-url-copy" in gridftp.version()
 
 
 @pytest.mark.parametrize("peer", [file_peers.cp, file_peers.rsync, file_peers.rsync_daemon])
-def test_a_file_is_moved(peer: Callable[..., Move], source: Path) -> None:
+def test_a_file_is_moved(peer: Callable[..., CopyResult], source: Path) -> None:
     target = source.with_name("copy")
     moved = peer(source, target, timeout=DEADLINE)
     assert target.read_bytes() == source.read_bytes()
@@ -82,13 +83,13 @@ def test_a_file_is_moved(peer: Callable[..., Move], source: Path) -> None:
 def test_changed_and_missing_bytes_are_found(source: Path) -> None:
     target = source.with_name("copy")
     with pytest.raises(BenchError, match="left nothing to compare"):
-        same_bytes(source, target, "cp")
+        verify_copy(source, target, "cp")
     data = bytearray(source.read_bytes())
     data[-1] ^= 1
     target.write_bytes(data)
     os.utime(target, ns=(source.stat().st_mtime_ns,) * 2)
     with pytest.raises(BenchError, match="cp changed bytes"):
-        same_bytes(source, target, "cp")
+        verify_copy(source, target, "cp")
 
 
 @pytest.mark.parametrize(
@@ -109,12 +110,12 @@ def test_a_missing_program_is_named_with_its_package(
 
 def test_a_measured_process_counts_its_children_and_has_a_deadline(no_leaks: None) -> None:
     busy = "n=0; while [ $n -lt 100000 ]; do n=$((n+1)); done"
-    with Measured(["sh", "-c", f"({busy}); echo done"]) as process:
+    with MeasuredProcess(["sh", "-c", f"({busy}); echo done"]) as process:
         finished = process.wait(DEADLINE)
         assert (finished.output, process.wait(DEADLINE)) == ("done\n", finished)
     assert 0 < finished.cpu_seconds <= 2 * finished.seconds
     with (
-        Measured(["sh", "-c", "echo working; sleep 1000"]) as slow,
+        MeasuredProcess(["sh", "-c", "echo working; sleep 1000"]) as slow,
         pytest.raises(BenchError, match=r"took more than 0\.05 s:\nworking"),
     ):
         slow.wait_output("working", DEADLINE)
@@ -122,7 +123,7 @@ def test_a_measured_process_counts_its_children_and_has_a_deadline(no_leaks: Non
 
 
 def test_leaving_early_ends_the_process_and_its_children(no_leaks: None) -> None:
-    with Measured(["sh", "-c", "sleep 1000 & echo $!; wait"]) as process:
+    with MeasuredProcess(["sh", "-c", "sleep 1000 & echo $!; wait"]) as process:
         child = Path("/proc", process.wait_output("\n", DEADLINE).strip())
     give_up = time.monotonic() + DEADLINE
     while child.exists() and child.joinpath("stat").read_text().split()[2] != "Z":
@@ -132,13 +133,16 @@ def test_leaving_early_ends_the_process_and_its_children(no_leaks: None) -> None
 
 def test_a_failing_process_is_told_with_its_last_words() -> None:
     with (
-        Measured(["sh", "-c", "echo no such luck >&2; exit 3"]) as process,
+        MeasuredProcess(["sh", "-c", "echo no such luck >&2; exit 3"]) as process,
         pytest.raises(BenchError, match=r"failed \(3\):\nno such luck"),
     ):
         process.wait(DEADLINE)
     with pytest.raises(BenchError, match="cannot be started"):
-        Measured(["/no/such/program"])
-    with Measured(["true"]) as silent, pytest.raises(BenchError, match="did not say 'hello'"):
+        MeasuredProcess(["/no/such/program"])
+    with (
+        MeasuredProcess(["true"]) as silent,
+        pytest.raises(BenchError, match="did not say 'hello'"),
+    ):
         silent.wait_output("hello", DEADLINE)
 
 

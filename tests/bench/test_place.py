@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from bench import place
 from bench.harness import BenchError
-from bench.vm_trace import INCLUDED, Vm, read, sample
+from bench.vm import place
+from bench.vm.trace import INCLUDED, Vm, read, sample
 
 pytestmark = pytest.mark.slow
 
@@ -53,14 +53,14 @@ def test_hosts_are_counted_while_they_have_machines():
         Vm(3 * HOUR, inf, 20, 1),
         Vm(4 * HOUR, inf, 1, 1),
     ]
-    found = place.replay(vms, place.Product(vms, 3), 3)
+    found = place.replay(vms, place.DefaultPlacer(vms, 3), 3)
     assert found["refused"] == 0
     assert found["hosts"] == pytest.approx(1.5, abs=0.05)
 
 
 def test_machines_that_fit_nowhere_are_counted():
     vms = [Vm(0, inf, 40, 1)] * 3 + [Vm(HOUR, inf, 1, 1)]
-    assert place.replay(vms, place.Product(vms, 2), 2)["refused"] == 2
+    assert place.replay(vms, place.DefaultPlacer(vms, 2), 2)["refused"] == 2
 
 
 def test_who_knows_how_long_machines_live_needs_fewer_hosts(capsys):
@@ -73,5 +73,5 @@ def test_who_knows_how_long_machines_live_needs_fewer_hosts(capsys):
 
 
 def test_what_ends_later_is_not_known_to_the_curves():
-    lives = place.known([Vm(0, 100, 1, 2), Vm(0, 900, 1, 2), Vm(600, 700, 1, 2)], 500)
+    lives = place.observed_lifetimes([Vm(0, 100, 1, 2), Vm(0, 900, 1, 2), Vm(600, 700, 1, 2)], 500)
     assert (list(lives.seconds), list(lives.ended)) == ([100, 500], [True, False])

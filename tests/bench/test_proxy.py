@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench.proxy import Proxy
+from bench.backends.proxy import Proxy
 
 
 class Echo:
@@ -102,7 +102,7 @@ def test_silence_keeps_what_was_sent(echo: Echo) -> None:
 def test_a_cut_resets_and_new_connections_are_taken(echo: Echo) -> None:
     with Proxy(echo.address) as proxy, connect(proxy) as connection:
         assert asked(connection, b"before") == b"before"
-        assert proxy.cut() == 1
+        assert proxy.reset_connections() == 1
         with pytest.raises(ConnectionResetError):
             connection.recv(100)
         with connect(proxy) as again:

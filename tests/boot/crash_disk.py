@@ -35,19 +35,19 @@ class Inode:
         self.synced = bytes(content)
         self.newest = 0, 0
         """Where the newest write since the last sync begins and ends."""
-        self.replaced = b""
+        self.is_retired_ca = b""
         """What was there before it."""
 
     def write(self, offset: int, data: bytes) -> None:
         self.content += bytes(max(0, offset - len(self.content)))
-        self.replaced = bytes(self.content[offset : offset + len(data)])
+        self.is_retired_ca = bytes(self.content[offset : offset + len(data)])
         self.content[offset : offset + len(data)] = data
         self.newest = offset, offset + len(data)
 
     def sync(self) -> None:
         self.synced = bytes(self.content)
         self.newest = 0, 0
-        self.replaced = b""
+        self.is_retired_ca = b""
 
     def survives(self, how: str) -> bytes:
         if how == "none":
@@ -56,7 +56,7 @@ class Inode:
         if how == "torn":
             begin, end = self.newest
             middle = (begin + end) // 2
-            torn[middle:end] = self.replaced[middle - begin :]
+            torn[middle:end] = self.is_retired_ca[middle - begin :]
         return bytes(torn)
 
 

@@ -37,7 +37,7 @@ def data(data_directory: DataDirectory) -> DataDirectory:
 
 def open_state(data: DataDirectory, boot_id: str = "b1", digest: str = "d1") -> BootState:
     state = BootState(data, boot_id)
-    state.describe_configuration(digest, CONFIGURATION)
+    state.set_configuration(digest, CONFIGURATION)
     return state
 
 
@@ -48,7 +48,7 @@ def pending(state: BootState) -> list[str]:
 def crashed(data: DataDirectory) -> None:
     """A boot that died after core: one step until the stop, one since the checkpoint."""
     state = open_state(data)
-    state.remember_known_good()
+    state.save_known_good()
     state.write_checkpoint(INIT_START, [])
     state.journal.add("part", "permanent", {}, until_stop=False)
     state.journal.add("part", "long", {}, until_stop=True)
@@ -70,11 +70,11 @@ def test_a_reload_while_the_boot_still_remembers_is_what_is_kept(
         write_sealed(path, body)
 
     monkeypatch.setattr("novacron.boot.checkpoint.write_sealed", slow)
-    boot = threading.Thread(target=state.remember_known_good)
+    boot = threading.Thread(target=state.save_known_good)
     boot.start()
     assert writing.wait(60)
-    state.describe_configuration("d2", CONFIGURATION)
-    reload = threading.Thread(target=state.remember_known_good)
+    state.set_configuration("d2", CONFIGURATION)
+    reload = threading.Thread(target=state.save_known_good)
     reload.start()
     reload.join(0.1)
     may_write.set()
@@ -89,7 +89,7 @@ def test_a_copy_undoes_in_its_own_directory_alone(
     data: DataDirectory, tmp_path: Path, says: str
 ) -> None:
     state = BootState(data, "b1")
-    state.describe_configuration("d1", {"system": {"data_dir": str(data.root)}})
+    state.set_configuration("d1", {"system": {"data_dir": str(data.root)}})
     state.write_checkpoint(INIT_START, [])
     inside, outside = {"path": str(data.run / "node.json")}, {"path": str(tmp_path / "elsewhere")}
     state.journal.add("part", "long", inside, until_stop=True)
@@ -121,7 +121,7 @@ def test_the_first_boot_finds_nothing(data: DataDirectory) -> None:
     state = open_state(data)
 
     assert (state.previous, pending(state), state.known_good()) == (None, [], None)
-    assert not state.stopped_in_order
+    assert not state.stopped_cleanly
     assert not state.differs_from_known_good()
     assert list(data.boot.iterdir()) == []
 
@@ -180,7 +180,7 @@ def test_what_could_not_be_undone_stays_owed_after_the_end(data: DataDirectory, 
     state.close()
     state = open_state(data, "b3")
 
-    assert state.stopped_in_order
+    assert state.stopped_cleanly
     assert pending(state) == ["long", "short"]
     state.close()
 
@@ -226,7 +226,7 @@ def test_every_damage_is_quarantined_and_named_and_the_boot_goes_on(
             assert "permanent" not in pending(state)
         assert (state.known_good() is None) is (name == "last-known-good.json")
         state.write_checkpoint(INIT_START, [])
-        state.remember_known_good()
+        state.save_known_good()
         state.close()
         after = BootState(data, "b3")
         assert after.quarantined == []
@@ -345,7 +345,7 @@ def test_a_known_good_configuration_on_a_full_disk_is_a_failure_with_a_remedy(
     state = open_state(data)
     monkeypatch.setattr(os, "write", full_disk)
     with pytest.raises(StateWriteError) as caught:
-        state.remember_known_good()
+        state.save_known_good()
 
     assert "last known good configuration cannot be written" in caught.value.what
     assert state.known_good() is None
@@ -356,13 +356,13 @@ def test_the_known_good_configuration_is_written_when_it_changes_and_only_then(
 ) -> None:
     path = data.boot / "last-known-good.json"
     state = open_state(data)
-    state.remember_known_good()
+    state.save_known_good()
     written = path.stat().st_ino
-    open_state(data, "b2").remember_known_good()
+    open_state(data, "b2").save_known_good()
     assert path.stat().st_ino == written
     changed = open_state(data, "b3", "d2")
     assert changed.differs_from_known_good()
-    changed.remember_known_good()
+    changed.save_known_good()
 
     assert not changed.differs_from_known_good()
     assert path.stat().st_ino != written

@@ -34,7 +34,7 @@ from novacron.component import (
 from novacron.data_directory import DataDirectory
 from novacron.durable import remove_durably, write_durably
 from novacron.lock import DataDirectoryLock
-from novacron.sealed import DamagedFileError, unseal
+from novacron.sealed import CorruptFileError, unseal
 from tests.boot.crash_disk import VARIANTS, CrashDisk, Tree, read_tree, write_tree
 from tests.boot.fakes import QUICK, Broken
 from tests.sampling import share
@@ -155,7 +155,7 @@ def boot(root: Path, number: int, *, fails: bool = False) -> tuple[int, JsonObje
     try:
         values = {Effects: Effects(root, fails), UndoLog: JournalledUndoLog(state)}
         parts = construct((Migration, Claim, Link, Signal), values)
-        state.describe_configuration("digest", {"key": "value"})
+        state.set_configuration("digest", {"key": "value"})
 
         def publish(event: Event) -> None:
             if event.kind == "node_ready":
@@ -205,7 +205,7 @@ def allowed_undos(tree: Tree) -> dict[str, int]:
     allowed = {"version": 1, "claim": 1, "link": 1}
     try:
         checkpoint = unseal(tree.get("data/boot/checkpoint.json") or b"")
-    except DamagedFileError:
+    except CorruptFileError:
         return allowed
     if checkpoint["boot_id"] != "boot1":
         # Nothing of the boot that died can be pending before its first checkpoint.

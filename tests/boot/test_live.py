@@ -1,18 +1,18 @@
 from __future__ import annotations
 
 from novacron.boot import events
-from novacron.boot.live import Picture
+from novacron.boot.live import BootProgress
 from tests.boot.test_view import BOOT, ERROR
 
 
-def picture_of(told: list[events.Event]) -> Picture:
-    picture = Picture()
+def picture_of(told: list[events.Event]) -> BootProgress:
+    picture = BootProgress()
     for event in told:
         picture.apply(event)
     return picture
 
 
-def words(picture: Picture, now: float, height: int = 30) -> list[str]:
+def words(picture: BootProgress, now: float, height: int = 30) -> list[str]:
     return [line for _, _, line in picture.lines(now, height)]
 
 

@@ -23,7 +23,7 @@ class Manager:
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         self.socket.bind("\0" + address[1:] if address.startswith("@") else address)
 
-    def heard(self) -> list[str]:
+    def reports(self) -> list[str]:
         messages = []
         while True:
             try:
@@ -73,7 +73,7 @@ def test_the_transcript_of_a_boot_a_run_and_a_stop(manager: Manager, notifier: N
         events.NodeStopped(9.1, 0),
     ]:
         notifier.listen(event)
-    assert manager.heard() == [
+    assert manager.reports() == [
         "EXTEND_TIMEOUT_USEC=20000000\nSTATUS=Booting: core",
         "STATUS=Booting: cache failed, next attempt in 1.0 s",
         "EXTEND_TIMEOUT_USEC=10000000\nSTATUS=Booting: database: migration 2 of 7",
@@ -89,13 +89,13 @@ def test_a_failed_boot_leaves_its_reason_as_the_status(
     manager: Manager, notifier: Notifier
 ) -> None:
     notifier.listen(events.BootFailed(0.3, {"what": "cannot listen on port 1"}))
-    assert manager.heard() == ["STATUS=Boot failed: cannot listen on port 1"]
+    assert manager.reports() == ["STATUS=Boot failed: cannot listen on port 1"]
 
 
 def test_a_reload_is_bracketed_by_reloading_and_ready(manager: Manager, notifier: Notifier) -> None:
     notifier.reloading()
     notifier.ready()
-    reloading, ready = manager.heard()
+    reloading, ready = manager.reports()
     first, second = reloading.splitlines()
     assert first == "RELOADING=1"
     name, _, microseconds = second.partition("=")
@@ -106,12 +106,12 @@ def test_a_reload_is_bracketed_by_reloading_and_ready(manager: Manager, notifier
 
 def test_a_status_is_one_line_and_always_text(manager: Manager, notifier: Notifier) -> None:
     notifier.status("two\nlines\nREADY=1 \udcff")
-    assert manager.heard() == ["STATUS=two lines READY=1 ?"]
+    assert manager.reports() == ["STATUS=two lines READY=1 ?"]
 
 
 def test_a_timeout_is_extended_in_whole_microseconds(manager: Manager, notifier: Notifier) -> None:
     notifier.extend_timeout(0.0000015)
-    assert manager.heard() == ["EXTEND_TIMEOUT_USEC=2"]
+    assert manager.reports() == ["EXTEND_TIMEOUT_USEC=2"]
 
 
 async def test_the_watchdog_is_pinged_at_half_its_time_and_only_while_alive(
@@ -122,10 +122,10 @@ async def test_the_watchdog_is_pinged_at_half_its_time_and_only_while_alive(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(notifier.run, lambda: alive)
         await trio.sleep(60.5)
-        assert manager.heard() == ["WATCHDOG=1"] * 5
+        assert manager.reports() == ["WATCHDOG=1"] * 5
         alive = False
         await trio.sleep(60)
-        assert manager.heard() == []
+        assert manager.reports() == []
         nursery.cancel_scope.cancel()
     notifier.close()
 
@@ -135,34 +135,34 @@ async def test_without_a_watchdog_nothing_is_pinged(
 ) -> None:
     with trio.move_on_after(3600):
         await notifier.run(lambda: True)
-    assert manager.heard() == []
+    assert manager.reports() == []
 
 
 async def test_ready_survives_a_full_socket_and_keeps_its_place(
     manager: Manager, notifier: Notifier, autojump_clock: trio.testing.MockClock
 ) -> None:
     sent = 0
-    while notifier._try(b"X=1"):
+    while notifier._try_send(b"X=1"):
         sent += 1
     notifier.status("lost, and that is fine")
     notifier.ready()
     notifier.stopping()
-    assert manager.heard() == ["X=1"] * sent
+    assert manager.reports() == ["X=1"] * sent
     async with trio.open_nursery() as nursery:
         nursery.start_soon(notifier.run, lambda: True)
         await trio.sleep(0.5)
         nursery.cancel_scope.cancel()
-    assert manager.heard() == ["READY=1", "STOPPING=1"]
+    assert manager.reports() == ["READY=1", "STOPPING=1"]
 
 
 def test_what_is_kept_for_a_full_socket_is_bounded(manager: Manager, notifier: Notifier) -> None:
-    while notifier._try(b"X=1"):
+    while notifier._try_send(b"X=1"):
         pass
     for _ in range(100):
         notifier.ready()
-    manager.heard()
+    manager.reports()
     notifier.status("now there is room")
-    assert len(manager.heard()) == 9
+    assert len(manager.reports()) == 9
 
 
 def test_a_deaf_manager_is_complained_about_once_and_nothing_fails(

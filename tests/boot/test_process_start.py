@@ -7,7 +7,7 @@ import time
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.boot.process_start import narrow, process_start
+from novacron.boot.process_start import process_start, refine_start
 
 TICK = 10_000_000
 
@@ -36,14 +36,14 @@ def test_elapsed_counts_from_the_start() -> None:
 
 
 def test_accounted_time_narrows_the_tick() -> None:
-    assert narrow(earliest=50 * TICK, tick=TICK, now=51 * TICK, busy=4_000_000) == (
+    assert refine_start(earliest=50 * TICK, tick=TICK, now=51 * TICK, busy=4_000_000) == (
         50 * TICK + 6_000_000,
         0,
     )
 
 
 def test_after_sleeping_more_than_a_tick_the_start_of_the_tick_counts() -> None:
-    assert narrow(earliest=50 * TICK, tick=TICK, now=90 * TICK, busy=4_000_000) == (
+    assert refine_start(earliest=50 * TICK, tick=TICK, now=90 * TICK, busy=4_000_000) == (
         50 * TICK,
         TICK,
     )
@@ -58,7 +58,7 @@ def test_a_boot_never_looks_shorter_than_its_accounted_time_or_by_more_than_a_ti
     start: int, ran: int, slept: int
 ) -> None:
     now = start + ran + slept
-    found, uncertainty = narrow(start // TICK * TICK, TICK, now, ran)
+    found, uncertainty = refine_start(start // TICK * TICK, TICK, now, ran)
     assert now - found >= ran
     assert start - TICK < found <= start + min(slept, TICK)
     assert uncertainty <= TICK

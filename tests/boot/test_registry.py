@@ -123,11 +123,11 @@ def test_a_wish_for_what_is_not_registered_is_none_and_no_edge() -> None:
 def test_an_optional_value_nobody_provides_is_none() -> None:
     class Modest(Part):
         def __init__(self, text: Optional[str], number: int | None) -> None:  # noqa: UP045
-            self.given = (text, number)
+            self.close_qemu_socket = (text, number)
 
     modest = resolve(Modest, values={int: 7})["part"].component
     assert isinstance(modest, Modest)
-    assert modest.given == (None, 7)
+    assert modest.close_qemu_socket == (None, 7)
 
 
 def test_constructors_run_after_those_of_what_they_need_whatever_the_order_of_registration() -> (

@@ -29,7 +29,7 @@ def test_a_new_report_is_a_valid_report() -> None:
     report = Report(EngineView("b", 1, 1.0).report())
     assert Report.loads(report.dumps()).state == "starting"
     assert report.seconds is None
-    assert report.last_moment == 0.0
+    assert report.end_time == 0.0
 
 
 def test_fields_of_a_newer_minor_layout_are_kept() -> None:
@@ -91,4 +91,4 @@ def test_a_report_with_any_part_replaced_is_read_or_refused(data: st.DataObject)
         report = Report.from_json(tree)
     except ReportError:
         return
-    assert report.last_moment >= 0.0
+    assert report.end_time >= 0.0

@@ -134,7 +134,7 @@ async def test_a_degraded_component_is_restored_and_its_skipped_dependent_with_i
     [ready] = stage.find("node_ready")
     [back] = [event for event in stage.find("component_ready") if event.name == "b"]
     # Four failures came before, so the next try is one delay of the fifth step away.
-    assert back.at - ready.at <= EXACT.nominal(5) + 0.001
+    assert back.at - ready.at <= EXACT.nominal_delay(5) + 0.001
 
 
 async def test_a_restored_component_ends_its_fallback_and_keeps_its_object(

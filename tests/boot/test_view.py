@@ -12,7 +12,7 @@ import time
 import pytest
 
 from novacron.boot import events, view
-from novacron.boot.summary import Style, clean, failed, ready, wrap
+from novacron.boot.summary import Style, format_failure, format_ready, sanitize, wrap
 from novacron.errors import NovaCronError, TransientError
 
 ERROR = TransientError("cannot reach the cache", why="refused", remedy="start it", key="cache.kind")
@@ -100,7 +100,7 @@ def show(kind: str, told: list[events.Event], stream: io.TextIOBase | None = Non
 
 
 def test_the_summary_of_a_whole_node_says_where_everything_is() -> None:
-    assert ready(READY, Style(terminal=True)) == (
+    assert format_ready(READY, Style(terminal=True)) == (
         "READY in 0.250 s\n"
         "\n"
         "  serving     rest     https://127.0.0.1:7400\n"
@@ -113,7 +113,7 @@ def test_the_summary_of_a_whole_node_says_where_everything_is() -> None:
 
 
 def test_the_summary_of_a_degraded_node_says_what_why_and_what_to_do() -> None:
-    text = ready(DEGRADED, Style())
+    text = format_ready(DEGRADED, Style())
     assert text.startswith(
         "READY in 3.400 s, degraded\n"
         "\n"
@@ -126,7 +126,7 @@ def test_the_summary_of_a_degraded_node_says_what_why_and_what_to_do() -> None:
 
 
 def test_the_block_of_a_failed_boot_holds_everything_an_operator_needs() -> None:
-    assert failed(FAILED, Style()) == (
+    assert format_failure(FAILED, Style()) == (
         "BOOT FAILED after 0.300 s: database, phase core, attempt 2\n"
         "\n"
         "  what        cannot open the database\n"
@@ -141,7 +141,9 @@ def test_the_block_of_a_failed_boot_holds_everything_an_operator_needs() -> None
 
 def test_a_failure_that_knows_little_still_says_what_failed() -> None:
     event = events.BootFailed(0.3, {"what": "out of memory", "component": None})
-    assert failed(event, Style()) == ("BOOT FAILED after 0.300 s\n\n  what        out of memory")
+    assert format_failure(event, Style()) == (
+        "BOOT FAILED after 0.300 s\n\n  what        out of memory"
+    )
 
 
 def test_colour_only_where_the_terminal_has_it_and_nobody_objects() -> None:
@@ -153,16 +155,16 @@ def test_colour_only_where_the_terminal_has_it_and_nobody_objects() -> None:
         ({"TERM": "dumb"}, False),
         ({}, False),
     ]:
-        style = view.style_of(terminal, environment, terminal=True)
+        style = view.detect_style(terminal, environment, terminal=True)
         assert style.colour is coloured
-        assert ("\x1b[" in ready(READY, style)) is coloured
-    assert not view.style_of(io.StringIO(), {"TERM": "xterm"}, terminal=False).colour
+        assert ("\x1b[" in format_ready(READY, style)) is coloured
+    assert not view.detect_style(io.StringIO(), {"TERM": "xterm"}, terminal=False).colour
 
 
 @pytest.mark.parametrize("width", [10, 24, 40, 80, 200])
 def test_text_is_wrapped_to_the_width_under_its_own_column(width: int) -> None:
     event = events.BootFailed(0.1, {"what": "w " * 60, "why": "/a/path/that/is/never/broken"})
-    lines = failed(event, Style(width=width)).splitlines()[2:]
+    lines = format_failure(event, Style(width=width)).splitlines()[2:]
     words = [line for line in lines if line.strip().startswith("w ")]
     assert all(len(line) <= max(width, 34) for line in words)
     assert all(line.startswith(" " * 14) for line in words)
@@ -177,7 +179,7 @@ def test_wrapping_loses_nothing() -> None:
 
 def test_control_characters_never_reach_the_terminal() -> None:
     evil = "name\x1b]0;title\x07\r\nnext\x9b2J"
-    assert clean(evil) == "name ]0;title  next 2J"
+    assert sanitize(evil) == "name ]0;title  next 2J"
     error = TransientError(evil, why="a  b\x1b[2J")
     told = [
         *BOOT,

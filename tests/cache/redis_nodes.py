@@ -57,7 +57,7 @@ class Node:
         self.cache = RedisCache(
             CacheSettings.model_validate({"max_bytes": max_bytes, "ttl": ttl, "redis": redis}),
             clock=self.lifetimes,
-            tell=self._tell,
+            on_delete=self._tell,
         )
         self.client = self.cache.client
 

@@ -15,10 +15,10 @@ from contextlib import ExitStack
 import pytest
 import trio
 
-from bench.proxy import Proxy
+from bench.backends.proxy import Proxy
 from bench.servers.redis import RedisServer
 from novacron.cache.redis import now
-from novacron.cache.redis_client import CONNECTIONS
+from novacron.cache.redis_client import POOL_SIZE
 from tests.cache.redis_nodes import Node, new_prefix
 
 pytestmark = pytest.mark.slow
@@ -76,7 +76,7 @@ async def faults(server: RedisServer, proxies: list[Proxy], chance: random.Rando
             case "restart":
                 await trio.to_thread.run_sync(server.restart)  # with what it had
             case "cut":
-                proxy.cut()
+                proxy.reset_connections()
             case "silent":
                 # Half open: the connection stands, and nothing comes through.
                 proxy.mode("silent")
@@ -108,4 +108,4 @@ async def test_no_value_is_served_longer_after_its_loader_began(seed: int) -> No
             await trio.sleep(BOUND)
             nursery.cancel_scope.cancel()
         assert all(reader.reads for reader in readers)
-        assert all(node.client.connections > CONNECTIONS for node in nodes)
+        assert all(node.client.connections > POOL_SIZE for node in nodes)

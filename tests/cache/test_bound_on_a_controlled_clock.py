@@ -55,7 +55,7 @@ class Cluster:
                 return replies
             return None
 
-        cache.client.ask = ask  # type: ignore[method-assign]
+        cache.client.execute = ask  # type: ignore[method-assign]
         return cache
 
     def _execute(self, words: Words) -> Any:

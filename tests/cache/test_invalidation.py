@@ -28,7 +28,7 @@ class Member:
 
     async def filled(self, *keys: str) -> None:
         for key in keys:
-            self.cache.store._keep(key, b"old", float("inf"))
+            self.cache.store._store_entry(key, b"old", float("inf"))
 
     def has(self, key: str) -> bool:
         return self.cache.store.get_nowait(key) is not None
@@ -85,7 +85,7 @@ async def test_a_node_of_an_earlier_release_is_no_obstacle(start: Callable[..., 
 async def test_of_too_many_changes_it_is_said_that_any_key_may_have_changed(
     start: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(invalidation, "MOST_KEYS", 3)
+    monkeypatch.setattr(invalidation, "MAX_KEYS", 3)
     one, other = await start(1), await start(2)
     await all_known(one, other)
     await other.filled("key")

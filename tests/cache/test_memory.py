@@ -8,7 +8,15 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.cache.memory import BYTES, ENTRY_BYTES, EVICTIONS, HITS, LOADS, MISSES, MemoryCache
+from novacron.cache.memory import (
+    BYTES,
+    ENTRY_OVERHEAD_BYTES,
+    EVICTIONS,
+    HITS,
+    LOADS,
+    MISSES,
+    MemoryCache,
+)
 from tests.cache.values import put
 
 KEYS = st.sampled_from(["a", "b", "c", "é", "long key " * 5])
@@ -84,7 +92,7 @@ async def test_what_it_counts_is_at_least_what_it_takes() -> None:
     finally:
         tracemalloc.stop()
     assert after - before <= cache.statistics()["bytes"]
-    assert after - before >= 500 * ENTRY_BYTES / 4, "and not many times more"
+    assert after - before >= 500 * ENTRY_OVERHEAD_BYTES / 4, "and not many times more"
 
 
 async def test_reads_writes_and_losses_reach_the_metrics() -> None:

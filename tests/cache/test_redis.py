@@ -139,16 +139,16 @@ async def test_what_was_loaded_before_a_delete_is_not_put_back_anywhere(cluster:
 async def test_what_is_read_while_it_changes_is_not_kept_in_memory(cluster: Cluster) -> None:
     one, other = await cluster.node(), await cluster.node()
     await put(other.cache, "key", b"1")
-    ask = one.client.ask
+    ask = one.client.execute
 
     async def late(*commands: Any) -> list[Any] | None:
         found = await ask(*commands)
         await put(other.cache, "key", b"2")
         return found
 
-    one.client.ask = late  # type: ignore[method-assign]
+    one.client.execute = late  # type: ignore[method-assign]
     assert await one.cache.get("key") == b"1", "which it was when it was asked for"
-    one.client.ask = ask  # type: ignore[method-assign]
+    one.client.execute = ask  # type: ignore[method-assign]
     assert one.cache.get_nowait("key") is None
     assert await one.cache.get("key") == b"2"
 
@@ -258,7 +258,7 @@ async def _suppressed(call: Callable[..., Any], *arguments: Any) -> None:
 async def test_a_node_that_died_while_it_loaded_is_not_waited_for_long(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(redis, "LOAD_WAIT", 0.1)
+    monkeypatch.setattr(redis, "LOAD_WAIT_SECONDS", 0.1)
     node = await cluster.node()
     cluster.server.command("SET", cluster.name("key"), "?a claim", "PX", 50_000)
     assert await node.cache.get("key") is None

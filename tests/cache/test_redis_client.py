@@ -11,18 +11,18 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from bench.backends.proxy import Proxy
 from bench.processes import free_port
-from bench.proxy import Proxy
 from bench.servers.redis import RedisServer
 from bench.servers.tls import NAMES
 from novacron.cache import redis_client
 from novacron.cache.errors import (
-    CacheAwayError,
     CacheDeniedError,
     CacheIdentityError,
     CacheProtocolError,
     CacheReadOnlyError,
     CacheUnavailableError,
+    CacheUnreachableError,
 )
 from novacron.cache.redis_client import RedisClient, read_credentials
 from novacron.cache.redis_errors import RIGHTS, Refusal
@@ -87,7 +87,7 @@ async def answers(data: bytes, size: int) -> list[Any]:
     found: list[Any] = []
     with pytest.raises(trio.BrokenResourceError):
         while True:
-            found.append(await connection.answer())
+            found.append(await connection.read_reply())
     return found
 
 
@@ -148,15 +148,15 @@ async def test_a_user_with_the_rights_that_are_named_is_enough() -> None:
 
 async def test_a_server_that_is_not_there() -> None:
     found = await failure(at(free_port()))
-    assert type(found) is CacheAwayError
+    assert type(found) is CacheUnreachableError
     assert found.why == "Connection refused"
     assert found.key == "cache.redis.address"
     with listening() as listener:
         found = await failure(at(listener.getsockname()[1]), within=0.2)
-    assert type(found) is CacheAwayError
+    assert type(found) is CacheUnreachableError
     assert "0.2 s" in found.why
     assert found.key == "cache.redis.connect_timeout"
-    assert type(await failure(at(1, address="nowhere.invalid:1"))) is CacheAwayError
+    assert type(await failure(at(1, address="nowhere.invalid:1"))) is CacheUnreachableError
 
 
 async def test_credentials_that_are_refused() -> None:
@@ -250,12 +250,12 @@ def test_a_password_that_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None
 async def test_one_side_speaks_tls_and_the_other_does_not() -> None:
     with RedisServer(tls=True) as server, RedisServer() as plain:
         found = await failure(at(server.port))
-        assert type(found) is CacheAwayError
+        assert type(found) is CacheUnreachableError
         assert "TLS" in found.remedy
         # It waits for the end of what it takes for a line.
         target = at(plain.port, tls="verify-full")
         found = await failure(target, within=0.3)
-        assert type(found) is CacheAwayError
+        assert type(found) is CacheUnreachableError
         assert "TLS" in found.remedy
 
 
@@ -292,7 +292,7 @@ async def test_a_server_with_too_many_clients() -> None:
             first.sendall(b"PING\r\n")
             assert first.recv(16)
             found = await failure(at(server.port))
-    assert type(found) is CacheAwayError
+    assert type(found) is CacheUnreachableError
     assert "max number of clients" in found.why
 
 
@@ -302,7 +302,7 @@ async def test_answers_reach_who_asked_also_when_others_give_up() -> None:
 
         async def ask(number: int) -> None:
             with trio.move_on_after(0.001 if number % 3 else 60):
-                assert await node.ask((b"ECHO", number), (b"ECHO", -number)) == [
+                assert await node.execute((b"ECHO", number), (b"ECHO", -number)) == [
                     b"%d" % number,
                     b"%d" % -number,
                 ]
@@ -314,10 +314,10 @@ async def test_answers_reach_who_asked_also_when_others_give_up() -> None:
                     callers.start_soon(ask, number)
             assert node.error is None
             server.command("RPUSH", "list", "x")
-            assert await node.ask((b"GET", b"list"), (b"PING",)) is None
-            assert await node.ask((b"PING",)) == [b"PONG"], "the refusal concerned one command"
+            assert await node.execute((b"GET", b"list"), (b"PING",)) is None
+            assert await node.execute((b"PING",)) == [b"PONG"], "the refusal concerned one command"
             nursery.cancel_scope.cancel()
-        assert await node.ask((b"PING",)) is None, "it has stopped"
+        assert await node.execute((b"PING",)) is None, "it has stopped"
 
 
 async def test_nobody_waits_for_a_server_that_is_away_and_it_is_gone_back_to(
@@ -329,12 +329,12 @@ async def test_nobody_waits_for_a_server_that_is_away_and_it_is_gone_back_to(
             with slowed(steered_clock):
                 await nursery.start(node.run, BEAT)
             server.pause()
-            assert await node.ask((b"PING",)) is None
+            assert await node.execute((b"PING",)) is None
             assert not node.usable
-            assert isinstance(node.error, CacheAwayError)
+            assert isinstance(node.error, CacheUnreachableError)
             with trio.CancelScope() as scope:
                 scope.cancel()
-                assert await node.ask((b"PING",)) is None, "without a checkpoint"
+                assert await node.execute((b"PING",)) is None, "without a checkpoint"
             server.resume()
             while not node.usable:
                 await trio.sleep(0.01)

@@ -15,7 +15,7 @@ import trio
 from bench.processes import free_port
 from bench.servers.redis import RedisServer
 from novacron.cache import Cache
-from novacron.cache.errors import CacheAwayError, CacheDeniedError
+from novacron.cache.errors import CacheDeniedError, CacheUnreachableError
 from novacron.component import HealthDepth, HealthState
 from novacron.config.schema import CacheSettings
 from novacron.network import Network
@@ -88,13 +88,13 @@ async def test_a_start_without_redis_fails_at_once_and_the_fallback_serves() -> 
     cache = new_cache(f"127.0.0.1:{free_port()}")
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
-            with pytest.raises(CacheAwayError) as caught:
+            with pytest.raises(CacheUnreachableError) as caught:
                 await cache.initialize(nursery)
             assert not caught.value.retryable, "no boot waits for it"
             await cache.shutdown()
             await cache.initialize_fallback(nursery)
             await put(cache.store, "key", b"value")
-            with pytest.raises(CacheAwayError):
+            with pytest.raises(CacheUnreachableError):
                 await cache.initialize(nursery)
             await cache.shutdown()
             assert cache.store.get_nowait("key") == b"value", "the fallback was not disturbed"

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from bench.backends import Backends
+from bench.backends.proxied import Backends
 from tests.chaos.nodes import ATTENTIVE
 
 

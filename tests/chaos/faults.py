@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-from bench.backends import Backends
-from bench.proxy import Proxy
+from bench.backends.proxied import Backends
+from bench.backends.proxy import Proxy
 from bench.servers.postgresql import USER
 from bench.servers.tls import NAMES
 
@@ -32,7 +32,7 @@ class Fault(NamedTuple):
     mend: Action
     serves: bool = False
     """Whether the server still does its work, only worse."""
-    ends: bool = False
+    valid_until: bool = False
     """Whether it is over at once by itself: connections are lost, and new ones work."""
     refuses: bool = False
     """Whether the server is there and says no, which time alone does not change."""
@@ -40,7 +40,7 @@ class Fault(NamedTuple):
     @property
     def lasts(self) -> bool:
         """Whether a node is without the server until it is mended."""
-        return not (self.serves or self.ends)
+        return not (self.serves or self.valid_until)
 
 
 def _path_faults(way: Callable[[Backends], Proxy], slow: float) -> tuple[Fault, ...]:
@@ -50,26 +50,26 @@ def _path_faults(way: Callable[[Backends], Proxy], slow: float) -> tuple[Fault, 
         return lambda backends: way(backends).mode(mode)  # type: ignore[arg-type]
 
     def cut(backends: Backends) -> object:
-        return way(backends).cut()
+        return way(backends).reset_connections()
 
     def refuse(backends: Backends) -> None:
         way(backends).mode("refuse")
-        way(backends).cut()
+        way(backends).reset_connections()
 
     def forget_garbage(backends: Backends) -> None:
         way(backends).mode("pass")
-        way(backends).cut()
+        way(backends).reset_connections()
 
     return (
         Fault(
             "slowed",
             f"a round trip takes {slow:g} s",
-            lambda backends: way(backends).delay(slow),
-            lambda backends: way(backends).delay(0.0),
+            lambda backends: way(backends).set_rtt(slow),
+            lambda backends: way(backends).set_rtt(0.0),
             serves=True,
         ),
         Fault("refusing", "nobody listens", refuse, switch("pass")),
-        Fault("cut", "every connection is reset once", cut, lambda _: None, ends=True),
+        Fault("cut", "every connection is reset once", cut, lambda _: None, valid_until=True),
         Fault(
             "silent",
             "old and new connections drop all data",
@@ -108,17 +108,17 @@ def _certificate_faults(
 
 
 def _show_postgresql(backends: Backends, names: Sequence[str], days: float) -> None:
-    backends.postgresql.certify(names, days=days)
+    backends.postgresql.issue_server_certificate(names, days=days)
     backends.postgresql.reload()
     # A server that reads its configuration again keeps the sessions it has.
-    backends.to_postgresql.cut()
+    backends.to_postgresql.reset_connections()
 
 
 def _refuse_logins(backends: Backends) -> None:
     server = backends.postgresql
     server.allow(f"hostssl all {USER} 127.0.0.1/32 reject")
     server.reload()
-    backends.to_postgresql.cut()
+    backends.to_postgresql.reset_connections()
 
 
 def _allow_logins(backends: Backends) -> None:
@@ -161,12 +161,12 @@ def _show_redis(backends: Backends, names: Sequence[str], days: float) -> None:
     certificate, key = tls.issue("server", names=names, days=days)
     shown = ("tls-cert-file", str(certificate), "tls-key-file", str(key))
     backends.redis.command("CONFIG", "SET", *shown)
-    backends.to_redis.cut()
+    backends.to_redis.reset_connections()
 
 
 def _switch_user_off(backends: Backends) -> None:
     backends.redis.command("ACL", "SETUSER", USER, "off")
-    backends.to_redis.cut()
+    backends.to_redis.reset_connections()
 
 
 REDIS = (

@@ -46,7 +46,7 @@ class LoopWaits:
     """A context manager that looks until it is left. One process at a time writes to *path*."""
 
     def __init__(self, path: Path) -> None:
-        self.module = ("bench.instrumented_node", f"{__name__}:{Marks.__name__}", str(path))
+        self.module = ("bench.nodes.instrumented_node", f"{__name__}:{Marks.__name__}", str(path))
         """What to run in place of ``novacron.boot``."""
         self.found: set[tuple[str, str]] = set()
         """Task, and where in the kernel it had the loop wait."""

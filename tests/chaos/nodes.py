@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from bench.backends import Backends
+from bench.backends.proxied import Backends
 from tests.chaos.loop_waits import LoopWaits
 from tests.integration.node_process import ANY_HOST, NodeProcess
 

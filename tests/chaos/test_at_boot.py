@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from bench.backends import Backends
-from bench.rest_load import Client, admin_token
+from bench.backends.proxied import Backends
+from bench.backends.rest_load import Client, admin_token
 from tests.chaos.faults import POSTGRESQL, REDIS, Fault
 from tests.chaos.nodes import ATTENTIVE, start_node
 from tests.chaos.test_under_load import Loaded

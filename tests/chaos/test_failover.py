@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.failover import run
+from bench.backends.failover import run_failovers
 
 pytestmark = pytest.mark.slow
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 def test_nodes_go_on_with_the_promoted_server_and_nothing_acknowledged_is_lost(
     tmp_path: Path, attentive: None
 ) -> None:
-    found = run(
+    found = run_failovers(
         tmp_path,
         synchronous=True,
         rounds=1,

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from bench.backends import Backends
-from bench.rest_load import Load
+from bench.backends.proxied import Backends
+from bench.backends.rest_load import Load
 from bench.servers.postgresql import PostgreSQL
 from tests.chaos.faults import no_room
 from tests.chaos.nodes import start_node
-from tests.chaos.test_under_load import UNABLE, WHOLE, WRITE, Loaded, statuses
+from tests.chaos.test_under_load import UNABLE, WHOLE, WRITE, Loaded, count_statuses
 from tests.prerequisites import tmpfs
 
 pytestmark = pytest.mark.slow
@@ -48,8 +48,8 @@ def test_a_full_disk_below_postgresql_loses_nothing_and_is_over_when_there_is_ro
                 outcomes = []
 
                 def refused() -> bool:
-                    outcomes.extend(load.take())
-                    return bool(set(statuses(outcomes).get(WRITE, ())) - WHOLE)
+                    outcomes.extend(load.drain_outcomes())
+                    return bool(set(count_statuses(outcomes).get(WRITE, ())) - WHOLE)
 
                 with no_room(small_disk):
                     loaded.wait(refused, "no write needs room")
@@ -59,10 +59,10 @@ def test_a_full_disk_below_postgresql_loses_nothing_and_is_over_when_there_is_ro
                     server.start()
                 loaded.wait_whole()
                 outcomes += loaded.answered(load)
-            found = statuses(outcomes)
+            found = count_statuses(outcomes)
             assert set(found["/livez"]) == {200}
             assert set(found["/api/v1/status"]) == {200}
             assert set(found[WRITE]) <= WHOLE | UNABLE | {507}, found[WRITE]
-            assert load.acknowledged
+            assert load.on_acked
             kept = set(server.psql("SELECT id FROM api_token").split())
-            assert set(load.acknowledged) <= kept
+            assert set(load.on_acked) <= kept

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from bench.backends import Backends
-from bench.rest_load import READS, Client, Load, Outcome, admin_token, statuses
+from bench.backends.proxied import Backends
+from bench.backends.rest_load import READ_PATHS, Client, Load, Outcome, admin_token, count_statuses
 from tests.chaos.faults import POSTGRESQL, REDIS, Fault
 from tests.chaos.loop_waits import LoopWaits
 from tests.chaos.nodes import ATTENTIVE, start_node
@@ -57,11 +57,11 @@ class Loaded:
         outcomes: list[Outcome] = []
 
         def enough() -> bool:
-            outcomes.extend(load.take())
+            outcomes.extend(load.drain_outcomes())
             answers = Counter(
                 each.path for each in outcomes if each.status and each.ended - each.seconds >= began
             )
-            return all(answers[path] >= ENOUGH for path in (*READS, WRITE))
+            return all(answers[path] >= ENOUGH for path in (*READ_PATHS, WRITE))
 
         self.wait(enough, "calls are not answered")
         return outcomes
@@ -95,8 +95,8 @@ def descriptors(pid: int) -> int:
 
 
 def check_answers(outcomes: list[Outcome], fault: Fault, *, writes_served: bool) -> None:
-    found = statuses(outcomes)
-    for path in READS:
+    found = count_statuses(outcomes)
+    for path in READ_PATHS:
         assert set(found[path]) == {200}, (fault.name, path, found[path])
     allowed = WHOLE if writes_served else WHOLE | UNABLE
     assert set(found[WRITE]) <= allowed, (fault.name, found[WRITE])
@@ -128,9 +128,9 @@ def test_postgresql_fails_under_load_and_nothing_acknowledged_is_lost(
 ) -> None:
     before = descriptors(loaded.node.pid)
     load = break_and_mend(backends, loaded, fault, writes_served=False)
-    assert load.acknowledged
+    assert load.on_acked
     kept = set(backends.postgresql.psql("SELECT id FROM api_token").split())
-    assert set(load.acknowledged) <= kept
+    assert set(load.on_acked) <= kept
     assert waits.found == set(), "the event loop waited"
     assert descriptors(loaded.node.pid) <= before + 16
 

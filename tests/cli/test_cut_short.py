@@ -18,13 +18,13 @@ import pytest
 from novacron import cli
 from novacron.cli.client import NodeClient
 from novacron.cli.client_errors import NodeUnreachableError, OutcomeUnknownError
-from novacron.cli.output.progress_bar import Advance
+from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.output.raw import write_fully
 from novacron.cli.parser import WATCHED, build_parser
 from novacron.cli.storage import upload
 from novacron.cli.stored import ArgumentError
 from novacron.data_directory import DataDirectory
-from novacron.standard_streams import printing
+from novacron.standard_streams import run_with_output
 from tests.cli.conftest import HANG_UP, TRUNCATED, Answers
 from tests.cli.streams import Peer
 from tests.cli.vm.stand_in import TASK, VM, ends, task_view, vm_view
@@ -111,7 +111,7 @@ WAITING_MODULES = {
 
 @pytest.fixture(autouse=True)
 def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("novacron.cli.follower.RETRY", 0.0)
+    monkeypatch.setattr("novacron.cli.follower.RETRY_INTERVAL_SECONDS", 0.0)
 
 
 @pytest.fixture
@@ -176,7 +176,7 @@ def test_only_a_change_has_an_unknown_outcome(rest: Answers, answer: tuple[int, 
 def test_every_watch_waits_for_a_gateway_and_fails_in_the_end(
     command: Run, rest: Answers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("novacron.cli.follower.PATIENCE", 0.0)
+    monkeypatch.setattr("novacron.cli.follower.RECONNECT_TIMEOUT_SECONDS", 0.0)
     rest.by_path.clear()
     rest.otherwise = (502, PAGE)
     for name, arguments in WATCHES.items():
@@ -207,7 +207,7 @@ def test_events_after_a_number_fail_if_some_are_lost(command: Run, rest: Answers
 def test_a_task_that_is_lost_from_sight_is_named(
     command: Run, rest: Answers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("novacron.cli.follower.PATIENCE", 0.0)
+    monkeypatch.setattr("novacron.cli.follower.RECONNECT_TIMEOUT_SECONDS", 0.0)
     rest.by_path[f"{API}/vms/web/start"] = (202, {"task": task_view()})
     rest.otherwise = (504, PAGE)
     status, _, err = command("vm start web")
@@ -278,7 +278,7 @@ def test_a_port_fails_with_input_left(
 def test_a_scripts_console_fails_when_its_vm_migrates(
     command: Run, rest: Answers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("novacron.cli.vm.access._MOMENT", 0.0)
+    monkeypatch.setattr("novacron.cli.vm.access._SETTLE_SECONDS", 0.0)
     rest.streams[f"{API}/vms/{VM}/console"] = lambda peer: peer.close()
     for now, status in ((vm_view(node="b"), 1), (vm_view(node="a", state="stopped"), 0)):
         rest.by_path[f"{API}/vms/{VM}"] = (200, now)
@@ -331,7 +331,7 @@ def test_a_reader_that_left_does_not_turn_a_failure_into_success(
     with open(writing, "w") as output, monkeypatch.context() as patch:
         patch.setattr(sys, "stdout", output)
         output.write("failed")
-        assert printing(lambda: 1) == 1
+        assert run_with_output(lambda: 1) == 1
 
 
 @pytest.mark.parametrize(("line", "status"), [("vm export web -", 1), ("vm exec -n web false", 3)])
@@ -364,7 +364,7 @@ def test_a_short_write_is_continued() -> None:
 
 def test_a_file_that_grows_is_not_uploaded_in_part() -> None:
     with open(__file__, "rb") as file, pytest.raises(ArgumentError, match="longer"):
-        next(upload._blocks(file, 10, "image", Advance(silent=True, lines=False)))
+        next(upload._read_blocks(file, 10, "image", ProgressDisplay(silent=True, lines=False)))
 
 
 def test_an_upload_that_is_cut_has_changed_nothing(rest: Answers) -> None:

@@ -154,9 +154,9 @@ def test_join_takes_the_same_addresses(
         seen.append((*arguments[2], path_prefix))
         raise AuthorityUnreachableError("nobody answers")
 
-    monkeypatch.setattr("novacron.cluster.join.join", unreachable)
+    monkeypatch.setattr("novacron.cluster.trust.join.join", unreachable)
     monkeypatch.setattr(
-        "novacron.cluster.addressed_token.parse_join_token",
+        "novacron.cluster.trust.addressed_token.parse_join_token",
         lambda text: JoinTokenText("id", "the secret of a join token", "hash"),
     )
     assert run("join", given, "--token", "any", "--data-dir", "data")[0] == 1

@@ -20,8 +20,8 @@ from novacron.config.loading import load
 from novacron.data_directory import DataDirectory
 from tests.api.dwcp_stand_in import transfer_view
 from tests.cli.conftest import Answers
-from tests.cli.test_node import at
-from tests.cli.test_send import DONE, ID, starting
+from tests.cli.dwcp.test_send import DONE, ID, starting
+from tests.cli.node.test_status import at
 
 Run = Callable[..., tuple[int, str, str]]
 LATIN_1 = b"\xfc".decode(errors="surrogateescape")

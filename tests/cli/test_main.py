@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from novacron.cli import COMMANDS, main
-from novacron.cli.output.failure import error_block
+from novacron.cli.output.failure import format_error
 from novacron.cli.reference import path, reference_markdown
 from novacron.errors import BootError, TransientError
 
@@ -81,7 +81,7 @@ def test_an_error_is_one_block_with_a_label_a_line() -> None:
         pass
 
     error = FullError("cannot do it", why="first\nsecond", remedy="wait", key="api.port")
-    assert error_block(error).splitlines() == [
+    assert format_error(error).splitlines() == [
         "novacron: cannot do it",
         "  why: first",
         "       second",

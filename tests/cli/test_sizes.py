@@ -6,7 +6,7 @@ import argparse
 
 import pytest
 
-from novacron.cli.sizes import disk, memory, size
+from novacron.cli.sizes import parse_disk_size, parse_memory, parse_size
 
 GIB = 1024**3
 
@@ -16,28 +16,28 @@ GIB = 1024**3
     ["2G", "2g", "2GB", "2gb", "2GiB", "2Gi", "2 G", " 2G ", "2.0G", "2048", "2048M", "2048 MB"],
 )
 def test_the_same_size_in_every_spelling(text: str) -> None:
-    assert memory(text) == 2 * GIB
+    assert parse_memory(text) == 2 * GIB
 
 
 def test_fractions_bytes_and_large_disks() -> None:
-    assert size("1.5G") == 3 * GIB // 2
-    assert size(".5T") == 512 * GIB
-    assert size("2147483648B") == 2 * GIB
-    assert disk("20480") == 20 * GIB
+    assert parse_size("1.5G") == 3 * GIB // 2
+    assert parse_size(".5T") == 512 * GIB
+    assert parse_size("2147483648B") == 2 * GIB
+    assert parse_disk_size("20480") == 20 * GIB
 
 
 @pytest.mark.parametrize(
     ("read", "text", "hint"),
     [
-        (memory, "2", "write 2G"),
-        (memory, "2048B", "needs 32M at least"),
-        (disk, "20", "write 20G for GiB; write 20M for that"),
-        (size, "1,5G", "write 1.5G"),
-        (size, "lots", "write 20G, 512M or 1.5G"),
-        (size, "", "write 20G"),
-        (size, "-2G", "write 20G"),
-        (size, "0G", "is nothing"),
-        (size, "9999999999T", "is too much"),
+        (parse_memory, "2", "write 2G"),
+        (parse_memory, "2048B", "needs 32M at least"),
+        (parse_disk_size, "20", "write 20G for GiB; write 20M for that"),
+        (parse_size, "1,5G", "write 1.5G"),
+        (parse_size, "lots", "write 20G, 512M or 1.5G"),
+        (parse_size, "", "write 20G"),
+        (parse_size, "-2G", "write 20G"),
+        (parse_size, "0G", "is nothing"),
+        (parse_size, "9999999999T", "is too much"),
     ],
 )
 def test_a_mistake_is_answered_with_an_example(read: object, text: str, hint: str) -> None:

@@ -63,7 +63,7 @@ class Node:
         """Of the trusted authorities' keys, the one that issues first."""
         return [key_hash(root.public_key()) for root in self.authority.certificates()]
 
-    def presented(self) -> list[bytes]:
+    def peer_chain(self) -> list[bytes]:
         """What its listeners show, DER."""
         from cryptography.hazmat.primitives.serialization import Encoding
 

@@ -10,7 +10,7 @@ import trio
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from novacron.cluster.trust import Trust
+from novacron.cluster.trust.component import Trust
 from novacron.config.schema import NetworkSettings
 from novacron.data_directory import DataDirectory
 from novacron.network import Network
@@ -18,7 +18,7 @@ from novacron.network.session import PeerSession
 from novacron.security.pki import join_journal
 from novacron.security.pki.issuer import Issuer
 from novacron.security.pki.join_journal import Asked, Granted
-from novacron.security.pki.requests import make_request
+from novacron.security.pki.requests import create_csr
 from tests.network.authority import Identity, node_id
 from tests.network.conftest import View, until
 from tests.security.stand_ins import make_security, prepared
@@ -35,7 +35,7 @@ def new_key() -> tuple[ec.EllipticCurvePrivateKey, str]:
 
 
 def request_for(node: str, *names: str) -> bytes:
-    return make_request(new_key()[0], node, names)
+    return create_csr(new_key()[0], node, names)
 
 
 def join_directory(
@@ -47,7 +47,7 @@ def join_directory(
     from novacron.security.pki.inspection import key_hash
 
     asked = Asked(node, key_hash(authority.public_key()), pem)
-    grant = issuer.join(token, make_request(key, node, ("localhost", "127.0.0.1", "::1", *names)))
+    grant = issuer.join(token, create_csr(key, node, ("localhost", "127.0.0.1", "::1", *names)))
     join_journal.write_granted(
         directory,
         Granted(asked, grant.certificate, grant.authority, "", "a test", 0.0, grant.left_out, ()),

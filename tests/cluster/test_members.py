@@ -8,7 +8,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.cluster.members import MEMBERS, MemberRecord, merged, record_of
+from novacron.cluster.members import MEMBERS, MemberRecord, merge_member_records, to_member_record
 from novacron.network.members import Member
 from tests.cluster.state.nodes import StateNode, state_nodes
 from tests.network.conftest import until
@@ -21,8 +21,8 @@ def test_publications_converge_in_any_order(entries: list[tuple[int, str, bool]]
     def published(order: list[tuple[int, str, bool]]) -> MemberRecord | None:
         record = None
         for since, address, removed in order:
-            record = merged(
-                record_of(Member("id", "name", address, since), removed=removed), record
+            record = merge_member_records(
+                to_member_record(Member("id", "name", address, since), removed=removed), record
             )
         return record
 

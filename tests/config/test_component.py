@@ -13,7 +13,12 @@ import trio
 
 from novacron.component import HealthDepth, HealthState
 from novacron.config import load, restore
-from novacron.config.component import Configuration, RestoredConfigurationError, changes, merged
+from novacron.config.component import (
+    Configuration,
+    RestoredConfigurationError,
+    apply_changes,
+    diff_configurations,
+)
 from novacron.config.errors import ConfigInvalidError
 from novacron.data_directory import DataDirectory
 from novacron.errors import ConfigError, DeniedError, InvalidError, TransientError, UnavailableError
@@ -146,7 +151,7 @@ async def test_rereading_sees_the_new_file_and_the_old_flags(
     assert new.settings.api.rate_burst == 7
     assert new.settings.cache.ttl == 5
     assert configuration.loaded is old
-    found = {change.key: change for change in changes(old, new)}
+    found = {change.key: change for change in diff_configurations(old, new)}
     assert set(found) == {"system.log_level", "api.port"}
     assert found["system.log_level"].reloadable
     assert (found["system.log_level"].old, found["system.log_level"].new) == ("debug", "error")
@@ -183,22 +188,25 @@ async def test_a_restored_copy_cannot_be_reread(data_directory: DataDirectory) -
 def test_a_partly_refused_reload_leaves_a_configuration_that_says_what_runs() -> None:
     old = load((), {"system.log_level": "info", "cache.ttl": 300}, {})
     new = load((), {"system.log_level": "debug", "cache.ttl": 60, "api.rate_limit": 7}, {})
-    runs = merged(old, new, ["system.log_level", "api.rate_limit"])
+    runs = apply_changes(old, new, ["system.log_level", "api.rate_limit"])
 
     assert runs.value("system.log_level") == "debug"
     assert runs.value("api.rate_limit") == 7
     assert runs.value("cache.ttl") == 300
     assert runs.source("api.rate_limit") == new.source("api.rate_limit")
-    assert [change.key for change in changes(runs, new)] == ["cache.ttl"]
+    assert [change.key for change in diff_configurations(runs, new)] == ["cache.ttl"]
     assert runs.digest not in (old.digest, new.digest)
 
 
 def test_equal_configurations_have_no_changes() -> None:
-    assert changes(load(environ={}), load(overrides={"api.port": "7400"}, environ={})) == []
+    assert (
+        diff_configurations(load(environ={}), load(overrides={"api.port": "7400"}, environ={}))
+        == []
+    )
 
 
 def test_a_changed_reference_is_shown_as_one() -> None:
     old = load(environ={})
     new = load(overrides={"security.master_key": "env:KEY"}, environ={})
-    (change,) = changes(old, new)
+    (change,) = diff_configurations(old, new)
     assert (change.old, change.new, change.reloadable) == ("file:", "env:KEY", True)

@@ -19,7 +19,7 @@ from novacron.config.documents import (
     Node,
     excerpt,
     parse_json,
-    plain,
+    to_python,
 )
 from novacron.config.errors import ConfigInvalidError, ConfigUnreadableError
 from novacron.config.yaml_document import parse_yaml
@@ -39,7 +39,7 @@ JSON_VALUES = st.recursive(
 
 @given(JSON_VALUES, st.sampled_from([None, 1]))
 def test_json_is_read_as_the_standard_library_reads_it(value: Any, indent: int | None) -> None:
-    assert plain(parse_json(json.dumps(value, indent=indent))) == value
+    assert to_python(parse_json(json.dumps(value, indent=indent))) == value
 
 
 def outcome(parse: Callable[[str], Any], text: str) -> Any:
@@ -60,7 +60,7 @@ def test_json_accepts_what_the_standard_library_accepts_and_no_more(text: str) -
         refused = isinstance(expected, Exception)
         assert refused or any(words in found.message for words in stricter)
     else:
-        assert plain(found) == expected or not text.strip(" \t\r\n")
+        assert to_python(found) == expected or not text.strip(" \t\r\n")
 
 
 def _refuse(name: str) -> None:
@@ -100,7 +100,7 @@ def test_yaml_garbage_is_read_or_refused_in_words(text: str) -> None:
     ],
 )
 def test_yaml_scalars_are_those_of_the_core_schema(text: str, value: object) -> None:
-    assert plain(parse_yaml(text)) == value
+    assert to_python(parse_yaml(text)) == value
 
 
 @pytest.mark.parametrize(

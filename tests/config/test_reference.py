@@ -9,14 +9,14 @@ import pytest
 from novacron.config import load
 from novacron.config.keys import all_keys
 from novacron.config.profiles import PROFILES
-from novacron.config.reference import default_yaml, generated, json_schema
+from novacron.config.reference import default_yaml, generated_files, json_schema
 from novacron.config.yaml_document import parse_yaml
 
 
 def test_the_generated_files_are_fresh(repository: Path) -> None:
     stale = [
         str(path)
-        for path, text in generated(repository).items()
+        for path, text in generated_files(repository).items()
         if path.read_text(encoding="utf-8") != text
     ]
     assert not stale, "run `python -m novacron.config.reference`"
@@ -52,9 +52,9 @@ def test_profiles_are_typed_as_the_schema_wants() -> None:
 def test_other_readers_of_yaml_see_the_same_defaults() -> None:
     import yaml
 
-    from novacron.config.documents import plain
+    from novacron.config.documents import to_python
 
-    assert plain(parse_yaml(default_yaml())) == yaml.safe_load(default_yaml())
+    assert to_python(parse_yaml(default_yaml())) == yaml.safe_load(default_yaml())
 
 
 def test_the_schema_describes_every_key() -> None:

@@ -44,19 +44,19 @@ class Everything:
         size = 64 * CHUNK
         pair.near.limit(SLOW)
         self.pipes = Pipes(pair, 3)
-        self.moving: list[Transmission] = [
+        self.active: list[Transmission] = [
             pair.far.receive_object(1, 0, Target(size, memory=bytearray(size)), chunk_bytes=CHUNK),
             pair.near.send_object(1, 0, Source(size, memory=content(size)), chunk_bytes=CHUNK),
-            *self.pipes.moving,
+            *self.pipes.active,
         ]
 
     async def all_lose(self) -> None:
-        for one in self.moving:
+        for one in self.active:
             with pytest.raises(LinkLostError):
                 await one.wait()
 
     async def aclose(self) -> None:
-        for one in self.moving:
+        for one in self.active:
             await one.aclose()
         await self.pipes.__aexit__()
 
@@ -64,7 +64,7 @@ class Everything:
 async def when_the_link_is_lost_everything_on_it_is(pair: Pair, directory: Path) -> None:
     everything = Everything(pair)
     try:
-        await until(lambda: everything.moving[1].progress().done_bytes)
+        await until(lambda: everything.active[1].progress().done_bytes)
         await pair.lose()
         assert isinstance(await pair.near.wait_ended(), DwcpError)
         assert isinstance(await pair.far.wait_ended(), DwcpError)

@@ -28,7 +28,7 @@ class Pipes:
             # So that the kernel's own buffers do not hide what the window does.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65536)
         with near, far:
-            self.moving = [
+            self.active = [
                 pair.far.receive_pipe(number, far.fileno(), window_bytes=window),
                 pair.near.receive_pipe(number, near.fileno(), window_bytes=window),
                 pair.near.send_pipe(number, near.fileno(), chunk_bytes=CHUNK, window_bytes=window),
@@ -41,7 +41,7 @@ class Pipes:
         return self
 
     async def __aexit__(self, *exc: object) -> None:
-        for one in self.moving:
+        for one in self.active:
             await one.aclose()
         with trio.CancelScope(shield=True):
             await self.a.aclose()
@@ -74,7 +74,7 @@ async def byte_streams_carry_both_ways_to_their_ends(pair: Pair, directory: Path
             nursery.start_soon(hear, "a", pipes.a)
             nursery.start_soon(hear, "b", pipes.b)
         assert heard == {"a": back, "b": there}
-        for one in pipes.moving:
+        for one in pipes.active:
             await one.wait()
 
 
@@ -84,7 +84,7 @@ async def one_direction_may_end_before_the_other(pair: Pair, directory: Path) ->
         assert await read_all(pipes.b) == b"question"
         await say(pipes.b, b"answer")
         assert await read_all(pipes.a) == b"answer"
-        for one in pipes.moving:
+        for one in pipes.active:
             await one.wait()
 
 
@@ -94,7 +94,7 @@ async def a_byte_stream_may_be_empty(pair: Pair, directory: Path) -> None:
         await pipes.b.send_eof()
         assert await read_all(pipes.b) == b""
         assert await read_all(pipes.a) == b""
-        for one in pipes.moving:
+        for one in pipes.active:
             await one.wait()
 
 
@@ -149,7 +149,7 @@ async def a_reader_that_does_not_read_stops_the_writer(pair: Pair, directory: Pa
             await link_works(pair)
             assert await read_all(pipes.b) == offered
         await pipes.b.send_eof()
-        for one in pipes.moving:
+        for one in pipes.active:
             await one.wait()
 
 
@@ -187,7 +187,7 @@ async def a_byte_stream_may_come_from_a_pipe_and_go_to_one(pair: Pair, directory
 
 async def a_reader_that_went_away_is_known_on_both_ends(pair: Pair, directory: Path) -> None:
     async with Pipes(pair) as pipes:
-        receiving, _, sending, _ = pipes.moving
+        receiving, _, sending, _ = pipes.active
         await pipes.b.aclose()
 
         async def offer() -> None:

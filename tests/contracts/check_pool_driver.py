@@ -6,7 +6,7 @@ import pytest
 
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError
-from novacron.vm.storage.images import image_file
+from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.volumes import Volume, directory_of, new_name
 from tests.vm.disk_files import CONTENT
 from tests.vm.storage.volume_owner import VM, Owner

@@ -53,7 +53,7 @@ class Vault(ABC):
         """Nothing in the vault can be got at any more."""
 
     @abstractmethod
-    def give_back(self) -> None: ...
+    def release(self) -> None: ...
 
     @abstractmethod
     def secrets(self) -> list[bytes]:
@@ -139,7 +139,7 @@ def what_is_away_is_reported_and_works_when_it_is_back(vault: Vault) -> None:
     assert error.key.startswith("security.")
     for secret in vault.secrets():
         assert secret.decode() not in str(error)
-    vault.give_back()
+    vault.release()
     opened = vault.key(vault.first).unseal([slot])
     assert opened is not None
     assert opened[1].key == ring.key
@@ -159,11 +159,11 @@ def a_key_is_made_where_there_is_none_and_never_replaced(vault: Vault) -> None:
     free = vault.free_reference()
     for reference in (vault.first, *([] if free is None else [free])):
         if reference == free:
-            assert vault.reference(reference).make()["reference"] == reference
+            assert vault.reference(reference).create()["reference"] == reference
         ring = RingKey.new()
         slot = vault.key(reference).seal(ring)
         with pytest.raises(NovaCronError) as caught:
-            vault.reference(reference).make()
+            vault.reference(reference).create()
         assert caught.value.remedy
         opened = vault.key(reference).unseal([slot])
         assert opened is not None
@@ -214,12 +214,12 @@ def a_keyring_moves_to_another_key_of_it_and_back_to_a_file(vault: Vault) -> Non
         between.open(create=False)
         assert between.decrypt(sealed, b"purpose") == b"payload"
     assert running.decrypt(running.encrypt(b"x", b"p"), b"p") == b"x"
-    running.take_over(vault.second, vault.options)
+    running.switch_master_key(vault.second, vault.options)
     with pytest.raises(KeyringError, match="is not the master key it was made with"):
         vault.keyring(root, vault.first).open()
     assert running.decrypt(sealed, b"purpose") == b"payload"
     running.rotate_master("file:")
-    running.take_over("file:", vault.options)
+    running.switch_master_key("file:", vault.options)
     home = vault.keyring(root, "file:")
     home.open()
     assert home.decrypt(sealed, b"purpose") == b"payload"

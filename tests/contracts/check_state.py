@@ -11,8 +11,8 @@ import trio
 
 from novacron.cluster.state.errors import StateCompactedError, StateInvalidError
 from novacron.cluster.state.store import (
-    LARGEST_VALUE,
-    MOST_CHANGES,
+    MAX_CHANGES,
+    MAX_VALUE_BYTES,
     Change,
     Delete,
     Expect,
@@ -92,8 +92,8 @@ async def of_those_who_swap_at_once_one_wins_each_time(store: StateStore, at: st
 
 async def a_list_has_all_of_a_prefix_in_order(store: StateStore, at: str) -> None:
     names = [f"{at}{number:04}" for number in range(1100)]
-    for start in range(0, len(names), MOST_CHANGES):
-        await store.commit([], [Put(name, b"v") for name in names[start : start + MOST_CHANGES]])
+    for start in range(0, len(names), MAX_CHANGES):
+        await store.commit([], [Put(name, b"v") for name in names[start : start + MAX_CHANGES]])
     await store.put(f"{at[:-1]}~behind", b"v")
     listing = await store.list(at)
     assert [entry.key for entry in listing.entries] == names
@@ -163,19 +163,19 @@ async def what_no_engine_takes_is_refused(store: StateStore, at: str) -> None:
         with pytest.raises(StateInvalidError):
             await store.put(key, b"")
     with pytest.raises(StateInvalidError, match="bytes"):
-        await store.put(f"{at}a", bytes(LARGEST_VALUE + 1))
+        await store.put(f"{at}a", bytes(MAX_VALUE_BYTES + 1))
     with pytest.raises(StateInvalidError, match="twice"):
         await store.commit([], [Put(f"{at}a", b""), Delete(f"{at}a")])
     with pytest.raises(StateInvalidError, match="the most"):
-        await store.commit([], [Put(f"{at}{n}", b"") for n in range(MOST_CHANGES + 1)])
+        await store.commit([], [Put(f"{at}{n}", b"") for n in range(MAX_CHANGES + 1)])
     assert (await store.list(at)).entries == ()
 
 
 async def the_largest_is_taken(store: StateStore, at: str) -> None:
-    await store.put(f"{at}a", bytes(LARGEST_VALUE))
-    await store.put(f"{at}b", bytes(LARGEST_VALUE))
-    await store.put(f"{at}c", bytes(LARGEST_VALUE))
-    assert [len(e.value) for e in (await store.list(at)).entries] == [LARGEST_VALUE] * 3
+    await store.put(f"{at}a", bytes(MAX_VALUE_BYTES))
+    await store.put(f"{at}b", bytes(MAX_VALUE_BYTES))
+    await store.put(f"{at}c", bytes(MAX_VALUE_BYTES))
+    assert [len(e.value) for e in (await store.list(at)).entries] == [MAX_VALUE_BYTES] * 3
 
 
 async def _changes(watch: Watch, count: int) -> list[Change]:

@@ -40,7 +40,7 @@ class FileVault(Vault):
     def take_away(self) -> None:
         self.paths[0].rename(self.root / "away")
 
-    def give_back(self) -> None:
+    def release(self) -> None:
         (self.root / "away").rename(self.paths[0])
 
     def secrets(self) -> list[bytes]:
@@ -64,7 +64,7 @@ class EnvironmentVault(Vault):
     def take_away(self) -> None:
         self.kept = self.environ.pop("FIRST_KEY")
 
-    def give_back(self) -> None:
+    def release(self) -> None:
         self.environ["FIRST_KEY"] = self.kept
 
     def secrets(self) -> list[bytes]:
@@ -110,7 +110,7 @@ class ModuleVault(Vault):
         self.options = ModuleOptions(
             hsm.settings["pkcs11_module"],
             hsm.settings["pkcs11_pin"],
-            refusals=root / "pin-refused.json",
+            rejected_pins_path=root / "pin-refused.json",
         )
         self.first = self._made("one")
 
@@ -121,13 +121,13 @@ class ModuleVault(Vault):
 
     def _made(self, label: str) -> str:
         reference = f"pkcs11:token={self.hsm.label};object={label}"
-        self.reference(reference).make()
+        self.reference(reference).create()
         return reference
 
     def take_away(self) -> None:
         self.hsm.remove()
 
-    def give_back(self) -> None:
+    def release(self) -> None:
         self.hsm.insert()
 
     def secrets(self) -> list[bytes]:

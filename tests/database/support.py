@@ -17,7 +17,7 @@ from novacron.component import NodeView, Progress, UndoLog
 from novacron.config.schema import DatabaseSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.component import Database
-from novacron.database.sqlite.startup import Opening, Plan, open_database
+from novacron.database.sqlite.startup import OpenOptions, OpenResult, open_database
 from novacron.database.sqlite.store import SqliteStore
 from novacron.database.store import DatabaseLimitError, Store
 from novacron.environment import Identity
@@ -135,14 +135,16 @@ async def refusal(ask: Callable[[float], Awaitable[object]]) -> DatabaseError:
         within *= 2
 
 
-def plan_for(root: Path, node_id: NodeId = NODE, *, check: str = "quick", **more: Any) -> Plan:
+def plan_for(
+    root: Path, node_id: NodeId = NODE, *, check: str = "quick", **more: Any
+) -> OpenOptions:
     data = DataDirectory(root)
-    return Plan(data.database / "novacron.db", data, node_id, check, 1.0, **more)
+    return OpenOptions(data.database / "novacron.db", data, node_id, check, 1.0, **more)
 
 
 def open_and_close(root: Path, **options: Any) -> list[str]:
     """What a boot's opening says; the connections are closed again."""
-    opening: Opening = open_database(plan_for(root, **options))
+    opening: OpenResult = open_database(plan_for(root, **options))
     opening.close()
     return opening.notices
 
@@ -195,8 +197,8 @@ async def busy_writer(store: SqliteStore) -> AsyncIterator[None]:
 @asynccontextmanager
 async def held_connection(store: Any) -> AsyncIterator[Any]:
     """Take a connection out of a PostgreSQL store's pool."""
-    connection = await store.pool.take(None, trio.current_time() + 60)
+    connection = await store.pool.acquire(None, trio.current_time() + 60)
     try:
         yield connection
     finally:
-        store.pool.give_back(connection)
+        store.pool.release(connection)

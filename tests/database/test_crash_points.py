@@ -16,7 +16,7 @@ import pytest
 
 from novacron.data_directory import DataDirectory
 from novacron.database.schema import revisions
-from novacron.database.sqlite.backup import make_backup
+from novacron.database.sqlite.backup import create_backup
 from novacron.database.sqlite.connection import open_reader, open_writer
 
 CHILD = """
@@ -101,7 +101,7 @@ def test_a_repair_can_be_killed_anywhere(root: Path, tmp_path: Path, backed_up: 
     path = DataDirectory(root).database / "novacron.db"
     if backed_up:
         raw = open_reader(path)
-        make_backup(raw, path, revisions()[-1])
+        create_backup(raw, path, revisions()[-1])
         raw.close()
     raw = open_writer(path)
     raw.execute("DELETE FROM node_heartbeat")

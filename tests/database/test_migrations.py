@@ -309,11 +309,11 @@ async def test_a_restored_backup_of_an_older_schema_is_migrated(root: Path, seco
 
 
 def test_a_backup_of_another_node_is_not_restored(root: Path, tmp_path: Path) -> None:
-    from novacron.database.sqlite.backup import make_backup
+    from novacron.database.sqlite.backup import create_backup
     from novacron.database.sqlite.connection import open_reader
 
     raw = open_reader(file_of(root))
-    made = make_backup(raw, file_of(root), NEWEST)
+    made = create_backup(raw, file_of(root), NEWEST)
     raw.close()
     found = newest_good_backup(file_of(root), NODE)
     assert found is not None

@@ -12,7 +12,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.dwcp import runs
-from novacron.dwcp.chunks import SAMPLE_ALL_BELOW, batches, read_exactly, sample, wrong_chunks
+from novacron.dwcp.chunks import (
+    VERIFY_ALL_BYTES,
+    read_exactly,
+    sample_chunks,
+    split_batches,
+    wrong_chunks,
+)
 
 CHUNK = 4096
 CONTENT = os.urandom(10 * CHUNK + 7)
@@ -47,7 +53,7 @@ def test_a_file_that_is_too_short_has_wrong_chunks(file: int) -> None:
 
 def test_of_a_small_object_everything_is_looked_at() -> None:
     held = [(0, 3), (5, 1)]
-    assert sample(held, SAMPLE_ALL_BELOW) == held
+    assert sample_chunks(held, VERIFY_ALL_BYTES) == held
 
 
 @given(st.lists(st.tuples(st.integers(1, 50), st.integers(1, 2000)), max_size=20), st.integers())
@@ -60,7 +66,7 @@ def test_of_a_large_one_each_run_is_looked_at_and_its_last_chunk(
         held.append((position + gap, count))
         position += gap + count
     random.seed(seed)
-    picked = sample(held, SAMPLE_ALL_BELOW + 1)
+    picked = sample_chunks(held, VERIFY_ALL_BYTES + 1)
     chunks = [first for first, count in picked]
     assert all(count == 1 for _, count in picked)
     assert chunks == sorted(set(chunks))
@@ -73,7 +79,7 @@ def test_of_a_large_one_each_run_is_looked_at_and_its_last_chunk(
 
 @given(st.lists(st.tuples(st.integers(0, 10**6), st.integers(1, 1000)), max_size=10))
 def test_batches_are_small_and_together_the_runs(held: list[runs.Run]) -> None:
-    cut = list(batches(held, 1 << 20))
+    cut = list(split_batches(held, 1 << 20))
     assert all(0 < count <= 64 for _, count in cut)
     assert [c for first, count in cut for c in range(first, first + count)] == [
         c for first, count in held for c in range(first, first + count)

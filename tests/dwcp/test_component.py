@@ -146,4 +146,4 @@ async def test_without_an_environment_the_configured_mode_is_all_there_is(
     ground = Ground(directory, "auto", monkeypatch)
     dwcp = ground.component(DwcpSettings(), None, directory)
     assert dwcp.mode_of("anybody") == "auto"
-    assert dwcp._mode() == {"wanted": "auto", "got": "auto", "why": ""}
+    assert dwcp._mode_status() == {"wanted": "auto", "got": "auto", "why": ""}

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.dwcp.amst.links.negotiation import (
-    MAX_WINDOW,
+    MAX_WINDOW_BYTES,
     LinkAnswer,
     LinkAsk,
     LinkClose,
@@ -115,7 +115,7 @@ ASKS = st.builds(
     mode=st.sampled_from(["auto", "datacenter", "internet", "hybrid"]),
     max_streams=sizes(1, 256),
     chunk_bytes=sizes(MIN_CHUNK_BYTES, MAX_CHUNK_BYTES),
-    window_bytes=sizes(MIN_CHUNK_BYTES, MAX_WINDOW),
+    window_bytes=sizes(MIN_CHUNK_BYTES, MAX_WINDOW_BYTES),
     codecs=st.lists(st.text(max_size=4), min_size=1, max_size=16),
     movers=st.lists(st.text(max_size=4), min_size=1, max_size=16),
     congestion=st.text("abcdefghijklmnopqrstuvwxyz0123456789_-", max_size=15),

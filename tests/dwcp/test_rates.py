@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.dwcp.rates import WINDOW_SECONDS, Meter, eta_seconds, shares
+from novacron.dwcp.rates import WINDOW_SECONDS, Meter, eta_seconds, split_limit
 
 
 def test_the_rate_is_that_of_the_last_seconds() -> None:
@@ -12,7 +12,7 @@ def test_the_rate_is_that_of_the_last_seconds() -> None:
     assert meter.rate(0.0) == 0.0
     for tenth in range(200):
         now = tenth / 10
-        meter.note(now, int(1000 * min(now, 10.0)))  # 1000 a second, and nothing after ten
+        meter.record(now, int(1000 * min(now, 10.0)))  # 1000 a second, and nothing after ten
         if tenth == 90:
             assert meter.rate(now) == pytest.approx(1000, rel=0.01)
     assert meter.rate(19.9) == 0.0
@@ -20,23 +20,23 @@ def test_the_rate_is_that_of_the_last_seconds() -> None:
 
 def test_a_stall_shows_also_without_new_samples() -> None:
     meter = Meter()
-    meter.note(0.0, 0)
-    meter.note(1.0, 1000)
+    meter.record(0.0, 0)
+    meter.record(1.0, 1000)
     assert meter.rate(1.0) == 1000
     assert meter.rate(10.0) == 100
 
 
 def test_a_count_that_begins_anew_is_no_negative_rate() -> None:
     meter = Meter()
-    meter.note(0.0, 5000)
-    meter.note(1.0, 10)
+    meter.record(0.0, 5000)
+    meter.record(1.0, 10)
     assert meter.rate(1.0) == 0.0
 
 
 def test_a_meter_keeps_no_more_than_its_window() -> None:
     meter = Meter()
     for step in range(1000):
-        meter.note(step * 0.5, step)
+        meter.record(step * 0.5, step)
     assert len(meter._samples) <= WINDOW_SECONDS / 0.5 + 2
 
 
@@ -48,10 +48,10 @@ def test_nobody_can_tell_how_long_what_stands_still_takes() -> None:
 
 @given(st.integers(1, 10**12), st.integers(0, 1000), st.booleans())
 def test_shares_keep_to_the_limit_together(limit: int, large: int, small: bool) -> None:
-    part = shares(limit, large, small)
+    part = split_limit(limit, large, small)
     assert part >= 1
     assert part * (large + small) <= max(limit, large + small)
 
 
 def test_no_limit_is_shared_as_none() -> None:
-    assert shares(0, 5, True) == 0
+    assert split_limit(0, 5, True) == 0

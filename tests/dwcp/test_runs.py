@@ -34,10 +34,10 @@ def test_runs_say_what_the_bitmap_says_and_none_touches_the_next(
     chunks, members = case
     members = members if chunks else frozenset()
     bits = bits_of_set(chunks, members)
-    found = list(runs.runs_of(bits, chunks))
+    found = list(runs.iter_runs(bits, chunks))
     assert members_of(found) == members
     assert all(first + count < then for (first, count), (then, _) in itertools.pairwise(found))
-    assert runs.bits_of(found, chunks) == bits
+    assert runs.bitmap_from_runs(found, chunks) == bits
     assert runs.count_set(bits) == len(members)
     assert all(runs.is_set(bits, chunk) == (chunk in members) for chunk in range(chunks))
 
@@ -46,7 +46,7 @@ def test_runs_say_what_the_bitmap_says_and_none_touches_the_next(
 def test_a_set_is_packed_in_one_way_and_unpacked(case: tuple[int, frozenset[int]]) -> None:
     chunks, members = case
     bits = bits_of_set(chunks, members if chunks else frozenset())
-    found = list(runs.runs_of(bits, chunks))
+    found = list(runs.iter_runs(bits, chunks))
     assert list(runs.unpack_runs(runs.pack_runs(found), chunks)) == found
 
 

@@ -11,7 +11,7 @@ from zlib import crc32
 
 import pytest
 
-from novacron.dwcp.tree import root_of, zero_leaf
+from novacron.dwcp.tree import tree_hash, zero_leaf
 
 VECTORS = Path(__file__).parents[1] / "vectors" / "amst" / "tree.json"
 
@@ -50,21 +50,21 @@ def test_the_vectors_hold(case: dict[str, Any]) -> None:
         # As the file says: leaf i is i * 2654435761 mod 2^32.
         count = -(-case["size"] // case["chunk_bytes"])
         leaves = array("I", [i * 2654435761 % 2**32 for i in range(count)])
-    assert root_of(case["size"], case["chunk_bytes"], leaves).hex() == case["root"]
+    assert tree_hash(case["size"], case["chunk_bytes"], leaves).hex() == case["root"]
 
 
 @pytest.mark.parametrize("count", [1, 3])
 def test_missing_and_surplus_leaves_are_noticed(count: int) -> None:
     with pytest.raises(ValueError, match=f"{count} leaves of 2"):
-        root_of(8192, 4096, array("I", range(count)))
+        tree_hash(8192, 4096, array("I", range(count)))
 
 
 def test_size_order_and_every_leaf_matter() -> None:
     leaves = array("I", [1, 2, 3])
-    root = root_of(12000, 4096, leaves)
-    assert root != root_of(12001, 4096, leaves)
-    assert root != root_of(12000, 4097, leaves)
-    assert root != root_of(12000, 4096, array("I", [2, 1, 3]))
+    root = tree_hash(12000, 4096, leaves)
+    assert root != tree_hash(12001, 4096, leaves)
+    assert root != tree_hash(12000, 4097, leaves)
+    assert root != tree_hash(12000, 4096, array("I", [2, 1, 3]))
 
 
 def test_the_leaf_of_zeros() -> None:

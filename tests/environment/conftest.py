@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from novacron.component import NodeState
-from novacron.environment.machine import Machine
+from novacron.environment.host_files import HostFiles
 
 
 class FakeView:
@@ -32,7 +32,7 @@ class Tree:
 
     def __init__(self, root: Path) -> None:
         self.root = root
-        self.machine = Machine(str(root), str(root))
+        self.machine = HostFiles(str(root), str(root))
 
     def put(self, path: str, text: str = "") -> None:
         target = self.root / path.lstrip("/")

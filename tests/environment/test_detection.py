@@ -16,8 +16,8 @@ from novacron.component import HealthDepth, HealthState, NodeState
 from novacron.config.schema import DwcpSettings, ResourcesSettings
 from novacron.data_directory import DataDirectory
 from novacron.environment import Environment
-from novacron.environment.fact import GRACE, FactUnknownError, Probe
-from novacron.environment.machine import Machine
+from novacron.environment.fact import GRACE_SECONDS, FactUnknownError, Probe
+from novacron.environment.host_files import HostFiles
 from novacron.environment.probes import PROBES
 from tests.environment.conftest import FakeView
 
@@ -34,7 +34,7 @@ class Hang:
         self.released = threading.Event()
         self.entered = 0
 
-    def __call__(self, machine: Machine) -> Any:
+    def __call__(self, machine: HostFiles) -> Any:
         self.entered += 1
         assert self.released.wait(60)
         return "late"
@@ -71,7 +71,7 @@ async def running(environment: Environment) -> AsyncIterator[trio.Nursery]:
             nursery.cancel_scope.cancel()
 
 
-def constant(value: Any) -> Callable[[Machine], Any]:
+def constant(value: Any) -> Callable[[HostFiles], Any]:
     return lambda machine: value
 
 
@@ -109,9 +109,9 @@ async def test_twenty_hanging_probes_cost_one_deadline_and_delay_nobody(
         # The clock stands still: what has returned by now has waited for nothing.
         assert {fact["state"] for fact in environment.facts().values()} == {"pending"}
         await until(lambda: hang.entered == 1)
-        mock_clock.jump(GRACE)
+        mock_clock.jump(GRACE_SECONDS)
         await until(lambda: hang.entered == 20 and environment.facts()["good"]["state"] == "known")
-        mock_clock.jump(2.1 - GRACE)
+        mock_clock.jump(2.1 - GRACE_SECONDS)
         facts = await environment.wait_facts()
     assert trio.current_time() - began == pytest.approx(2.1)
     unknown = [fact for name, fact in facts.items() if name != "good"]
@@ -127,7 +127,7 @@ async def test_probes_that_answer_share_one_thread_and_what_waits_behind_a_slow_
     threads: dict[str, int] = {}
 
     def note(name: str) -> Probe:
-        def ask(machine: Machine) -> str:
+        def ask(machine: HostFiles) -> str:
             threads[name] = threading.get_ident()
             return name
 
@@ -139,7 +139,7 @@ async def test_probes_that_answer_share_one_thread_and_what_waits_behind_a_slow_
         assert threads["a"] == threads["b"]
         assert environment.facts()["a"]["state"] == environment.facts()["b"]["state"] == "known"
         assert environment.facts()["c"]["state"] == environment.facts()["d"]["state"] == "pending"
-        mock_clock.jump(GRACE)
+        mock_clock.jump(GRACE_SECONDS)
         await until(lambda: environment.facts()["d"]["state"] == "known")
         await until(lambda: environment.facts()["c"]["state"] == "known")
         assert threads["a"] not in (threads["c"], threads["d"])
@@ -191,7 +191,7 @@ async def test_what_still_hangs_is_not_asked_again_and_once_it_ends_it_is(
 async def test_a_probe_that_fails_leaves_its_fact_unknown_and_the_others_alone(
     make: Callable[..., Environment], error: Exception, reason: str
 ) -> None:
-    def fail(machine: Machine) -> Any:
+    def fail(machine: HostFiles) -> Any:
         raise error
 
     environment = make(Probe("bad", fail), Probe("good", constant({"x": 1})))
@@ -226,7 +226,7 @@ async def test_a_refresh_keeps_old_answers_until_there_are_new_ones(
 ) -> None:
     answers = iter(["old", "new"])
 
-    def ask(machine: Machine) -> Any:
+    def ask(machine: HostFiles) -> Any:
         answer = next(answers)
         return hang(machine) and answer if answer == "new" else answer
 
@@ -261,7 +261,7 @@ async def test_a_caller_that_gives_up_does_not_stop_the_round(
 async def test_patient_probes_wait_for_ready_and_for_whoever_asks(
     make: Callable[..., Environment], view: FakeView, mock_clock: MockClock
 ) -> None:
-    environment = make(Probe("heavy", constant(1), patient=True))
+    environment = make(Probe("heavy", constant(1), deferred=True))
     async with running(environment):
         await wait_all_tasks_blocked()
         mock_clock.jump(5.0)
@@ -279,7 +279,7 @@ async def test_patient_probes_wait_for_ready_and_for_whoever_asks(
 async def test_patience_ends_when_no_boot_lasts_that_long(
     make: Callable[..., Environment], mock_clock: MockClock
 ) -> None:
-    environment = make(Probe("heavy", constant(1), patient=True))
+    environment = make(Probe("heavy", constant(1), deferred=True))
     async with running(environment):
         await wait_all_tasks_blocked()
         mock_clock.jump(29.0)
@@ -310,7 +310,7 @@ async def test_it_starts_again_after_a_stop(make: Callable[..., Environment]) ->
 async def test_an_unknown_fact_is_logged_with_its_reason(
     make: Callable[..., Environment], caplog: pytest.LogCaptureFixture
 ) -> None:
-    def fail(machine: Machine) -> Any:
+    def fail(machine: HostFiles) -> Any:
         raise ValueError("odd")
 
     caplog.set_level(logging.INFO, "novacron.environment")

@@ -9,8 +9,8 @@ from novacron.environment.host_class import (
     CLASSES,
     Measured,
     classify,
-    shortfalls,
-    size,
+    find_shortfalls,
+    format_size,
 )
 from novacron.units import GIB, MIB
 
@@ -46,12 +46,12 @@ def test_each_resource_has_its_own_class_and_unknown_is_said() -> None:
 def test_a_host_bought_to_the_letter_of_the_table_is_enough() -> None:
     # 8 GiB less what firmware and kernel keep; a 100 GB disk less what ext4 keeps.
     measured = Measured(4, 7800 * MIB, int(100e9 * 1.02), None)
-    assert shortfalls(measured, DEFAULT) == []
+    assert find_shortfalls(measured, DEFAULT) == []
     assert classify(measured)["host"] == "minimum"
 
 
 def test_each_shortfall_names_its_key_and_both_figures() -> None:
-    found = shortfalls(Measured(1.5, 2 * GIB, 20 * GIB), DEFAULT)
+    found = find_shortfalls(Measured(1.5, 2 * GIB, 20 * GIB), DEFAULT)
     assert [tuple(missing) for missing in found] == [
         ("resources.min_cpus", "1.5 CPUs of 4"),
         ("resources.min_memory_bytes", "2.0 GiB of 8.0 GiB memory"),
@@ -60,7 +60,7 @@ def test_each_shortfall_names_its_key_and_both_figures() -> None:
 
 
 def test_what_is_not_known_is_not_held_against_the_host() -> None:
-    assert shortfalls(Measured(), DEFAULT) == []
+    assert find_shortfalls(Measured(), DEFAULT) == []
 
 
 amounts = st.one_of(st.none(), st.integers(0, 2**50))
@@ -87,4 +87,4 @@ def test_more_of_a_resource_never_lowers_the_class(measured: Measured, which: in
     ],
 )
 def test_sizes_are_for_people(count: int, text: str) -> None:
-    assert size(count) == text
+    assert format_size(count) == text

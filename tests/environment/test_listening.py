@@ -92,7 +92,7 @@ async def test_port_zero_takes_the_port_it_had_before() -> None:
     first = await open_listening(Listener("api", "127.0.0.1", 0))
     port = first.port
     first.close()
-    second = await open_listening(Listener("api", "127.0.0.1", 0), again=port)
+    second = await open_listening(Listener("api", "127.0.0.1", 0), previous_port=port)
     assert second.port == port
     second.close()
 
@@ -100,7 +100,7 @@ async def test_port_zero_takes_the_port_it_had_before() -> None:
 async def test_port_zero_takes_another_one_when_the_port_it_had_is_gone() -> None:
     other = await open_listening(Listener("api", "127.0.0.1", 0))
     taken = other.port
-    second = await open_listening(Listener("api", "127.0.0.1", 0), again=taken)
+    second = await open_listening(Listener("api", "127.0.0.1", 0), previous_port=taken)
     assert second.port not in (0, taken)
     second.close()
     other.close()
@@ -110,7 +110,7 @@ async def test_a_configured_port_is_the_one_that_is_asked_for() -> None:
     other = await open_listening(Listener("api", "127.0.0.1", 0))
     wanted = other.port
     with pytest.raises(PortTakenError):
-        await open_listening(Listener("api", "127.0.0.1", wanted), again=wanted)
+        await open_listening(Listener("api", "127.0.0.1", wanted), previous_port=wanted)
     other.close()
 
 

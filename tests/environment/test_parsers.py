@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from novacron.environment.ports import parse_tcp_table
 from novacron.environment.probes.cgroup import (
-    directories,
+    group_directories,
     parse_cpu_max,
     parse_cpu_quota,
     parse_limit,
@@ -170,7 +170,7 @@ def test_a_path_lies_on_the_deepest_and_latest_mount() -> None:
 
 @given(st.text(alphabet="ab/.", max_size=20), st.text(alphabet="ab/.", max_size=20))
 def test_a_groups_directories_never_leave_the_mount(path: str, root: str) -> None:
-    found = directories("/" + path, Mount("/" + root, "/mnt", "cgroup2", "", frozenset()))
+    found = group_directories("/" + path, Mount("/" + root, "/mnt", "cgroup2", "", frozenset()))
     assert found[-1] == "/mnt"
     assert all(entry == "/mnt" or entry.startswith("/mnt/") for entry in found)
     assert all(".." not in entry.split("/") for entry in found)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from novacron.environment import ports
-from novacron.environment.machine import Machine
+from novacron.environment.host_files import HostFiles
 from novacron.environment.ports import (
     AddressInvalidError,
     AddressUnavailableError,
@@ -19,11 +19,11 @@ from novacron.environment.ports import (
     PortDeniedError,
     PortTakenError,
     check_ports,
-    holders,
+    find_port_owners,
 )
 from novacron.errors import ConflictError, DeniedError, TransientError
 
-MACHINE = Machine()
+MACHINE = HostFiles()
 
 SERVER = """
 import socket, sys
@@ -88,7 +88,7 @@ def test_all_taken_ports_are_in_one_error(other_process: tuple[int, int]) -> Non
 def test_a_holder_that_cannot_be_seen_is_said_to_be_one(
     other_process: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ports, "holders", lambda port, machine: [])
+    monkeypatch.setattr(ports, "find_port_owners", lambda port, machine: [])
     with pytest.raises(PortTakenError, match=r"another process \(as root, `ss -ltnp"):
         check_ports([Listener("api", "127.0.0.1", other_process[1])], MACHINE)
 
@@ -96,7 +96,7 @@ def test_a_holder_that_cannot_be_seen_is_said_to_be_one(
 def test_a_port_this_process_serves_on_is_not_in_its_own_way() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
-        assert [holder.pid for holder in holders(port, MACHINE)] == [os.getpid()]
+        assert [holder.pid for holder in find_port_owners(port, MACHINE)] == [os.getpid()]
         check_ports([Listener("api", "127.0.0.1", port)], MACHINE)
 
 
@@ -152,7 +152,7 @@ def test_a_name_with_an_address_family_this_host_lacks_still_works(
 def test_a_port_nobody_listens_on_has_no_holder() -> None:
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))
-        assert holders(bound.getsockname()[1], MACHINE) == []
+        assert find_port_owners(bound.getsockname()[1], MACHINE) == []
 
 
 def test_a_holder_that_may_not_be_seen_is_not_guessed(tmp_path: Path) -> None:
@@ -160,13 +160,13 @@ def test_a_holder_that_may_not_be_seen_is_not_guessed(tmp_path: Path) -> None:
     line = "   0: 0100007F:1CE9 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0 4711 1"
     (tmp_path / "proc/net/tcp").write_text(f"  sl  local_address\n{line}\n")
     (tmp_path / "proc/17").mkdir()  # a process whose descriptors cannot be listed
-    machine = Machine(root=str(tmp_path))
-    assert holders(7401, machine) == []
+    machine = HostFiles(root=str(tmp_path))
+    assert find_port_owners(7401, machine) == []
     (tmp_path / "proc/18/fd").mkdir(parents=True)
     (tmp_path / "proc/18/fd/3").symlink_to("socket:[4711]")
     (tmp_path / "proc/18/comm").write_text("nginx\n")
-    assert holders(7401, machine) == [(18, "nginx")]
+    assert find_port_owners(7401, machine) == [(18, "nginx")]
 
 
 def test_without_proc_there_is_no_holder(tmp_path: Path) -> None:
-    assert holders(7401, Machine(root=str(tmp_path))) == []
+    assert find_port_owners(7401, HostFiles(root=str(tmp_path))) == []

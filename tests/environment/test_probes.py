@@ -9,28 +9,30 @@ import pytest
 
 from novacron._native.ffi import NativeDeniedError, NativeUnavailableError
 from novacron.environment.fact import FactUnknownError
-from novacron.environment.machine import Machine
+from novacron.environment.host_files import HostFiles
 from novacron.environment.probes import PROBES, hardware, network, storage, system
 from tests.environment.conftest import Tree
 
 
 @pytest.mark.parametrize("probe", PROBES, ids=lambda probe: str(probe.name))
 def test_this_machine_answers_in_json(probe: object) -> None:
-    value = probe.ask(Machine(data_directory="/"))  # type: ignore[attr-defined]
+    value = probe.detect(HostFiles(data_directory="/"))  # type: ignore[attr-defined]
     assert json.loads(json.dumps(value)) == value
 
 
 def test_the_figures_are_those_of_psutil() -> None:
-    machine = Machine(data_directory="/")
-    assert hardware.memory(machine)["total_bytes"] == psutil.virtual_memory().total
-    assert storage.disk(machine)["total_bytes"] == psutil.disk_usage("/").total
-    assert hardware.cpu(machine)["online"] == psutil.cpu_count()
-    assert hardware.cpu(machine)["usable"] == len(os.sched_getaffinity(0))
-    assert {entry["name"] for entry in network.interfaces(machine)} == set(psutil.net_if_stats())
+    machine = HostFiles(data_directory="/")
+    assert hardware.probe_memory(machine)["total_bytes"] == psutil.virtual_memory().total
+    assert storage.probe_disk(machine)["total_bytes"] == psutil.disk_usage("/").total
+    assert hardware.probe_cpu(machine)["online"] == psutil.cpu_count()
+    assert hardware.probe_cpu(machine)["usable"] == len(os.sched_getaffinity(0))
+    assert {entry["name"] for entry in network.probe_interfaces(machine)} == set(
+        psutil.net_if_stats()
+    )
 
 
 def test_loopback_has_its_address_and_no_speed() -> None:
-    found = network.addresses(Machine())
+    found = network.probe_addresses(HostFiles())
     assert "127.0.0.1" in [entry["address"] for entry in found["lo"]]
     assert all(
         entry["address"]
@@ -39,7 +41,9 @@ def test_loopback_has_its_address_and_no_speed() -> None:
         for entry in entries
         if entry["family"] == "ipv6"
     )
-    loopback = next(entry for entry in network.interfaces(Machine()) if entry["name"] == "lo")
+    loopback = next(
+        entry for entry in network.probe_interfaces(HostFiles()) if entry["name"] == "lo"
+    )
     assert loopback["kind"] == "loopback"
     assert loopback["speed_bps"] is None
 
@@ -51,7 +55,7 @@ def test_a_partition_that_may_not_be_asked_does_not_hide_the_others(
         raise PermissionError(13, "Permission denied", path)
 
     monkeypatch.setattr(psutil, "disk_usage", refuse)
-    found = storage.partitions(Machine())["partitions"]
+    found = storage.probe_partitions(HostFiles())["partitions"]
     assert all(entry["total_bytes"] is None for entry in found)
 
 
@@ -68,7 +72,7 @@ def test_an_interface_is_described_from_its_attributes(tree: Tree) -> None:
         tree.put(f"{base}/{name}", text + "\n")
     tree.link(f"{base}/device/driver", "../../../bus/pci/drivers/mlx5_core")
     tree.put("/sys/class/net/bonding_masters", "")
-    assert network.interfaces(tree.machine) == [
+    assert network.probe_interfaces(tree.machine) == [
         {
             "name": "eth7",
             "kind": "ethernet",
@@ -105,7 +109,7 @@ def test_memory_nodes_have_their_cpus_and_memory(tree: Tree) -> None:
             f"Node {node} MemTotal:       1024 kB\nNode {node} MemFree: 1 kB\n",
         )
     tree.put("/sys/devices/system/node/online", "0-1,10")
-    nodes = hardware.numa(tree.machine)["nodes"]
+    nodes = hardware.probe_numa(tree.machine)["nodes"]
     assert [node["node"] for node in nodes] == [0, 1, 10]
     assert [node["cpus"] for node in nodes] == [[0, 1], [2, 3], []]
     assert {node["memory_bytes"] for node in nodes} == {1024 * 1024}
@@ -114,13 +118,13 @@ def test_memory_nodes_have_their_cpus_and_memory(tree: Tree) -> None:
 def test_memory_without_a_total_is_unknown(tree: Tree) -> None:
     tree.put("/proc/meminfo", "MemFree: 1 kB\n")
     with pytest.raises(FactUnknownError, match="no MemTotal"):
-        hardware.memory(tree.machine)
+        hardware.probe_memory(tree.machine)
 
 
 def guess(
     *dmi: str, flag: bool | None = True, kind: str | None = None, dom0: bool = False, tree: str = ""
 ) -> str:
-    return system.hypervisor_of(
+    return system.identify_hypervisor(
         dmi=list(dmi),
         hypervisor_flag=flag,
         hypervisor_type=kind,
@@ -157,7 +161,7 @@ def test_a_guest_on_arm_is_one_without_a_flag_that_says_so(tree: Tree) -> None:
     tree.put("/proc/cpuinfo", "processor\t: 0\nFeatures\t: fp asimd aes\n")
     tree.put("/sys/class/dmi/id/sys_vendor", "Amazon EC2\n")
     tree.put("/sys/class/dmi/id/product_name", "c7g.large\n")
-    assert system.virtualisation(tree.machine)["kind"] == "amazon"
+    assert system.probe_virtualisation(tree.machine)["kind"] == "amazon"
 
 
 def contained(
@@ -166,7 +170,7 @@ def contained(
     release: str = "6.1.0-amd64",
     **variables: str,
 ) -> str:
-    return system.container_of(
+    return system.identify_container(
         manager=manager,
         marks=dict.fromkeys(marks, True),
         release=release,
@@ -191,7 +195,10 @@ def test_no_rdma_is_a_fact_with_its_reason(tree: Tree, monkeypatch: pytest.Monke
         raise NativeUnavailableError("there is no RDMA here", why="libibverbs lists no device")
 
     monkeypatch.setattr("novacron._native.verbs.devices", none)
-    assert network.rdma(tree.machine) == {"devices": [], "why_none": "libibverbs lists no device"}
+    assert network.probe_rdma(tree.machine) == {
+        "devices": [],
+        "why_none": "libibverbs lists no device",
+    }
 
 
 def test_devices_in_the_kernel_that_cannot_be_used_are_not_reported_as_none(
@@ -203,7 +210,7 @@ def test_devices_in_the_kernel_that_cannot_be_used_are_not_reported_as_none(
     tree.put("/sys/class/infiniband/mlx5_0/node_type")
     monkeypatch.setattr("novacron._native.verbs.devices", none)
     with pytest.raises(FactUnknownError, match=r"mlx5_0.*not found.*Install libibverbs"):
-        network.rdma(tree.machine)
+        network.probe_rdma(tree.machine)
 
 
 def test_rdma_that_may_not_be_looked_at_is_unknown(
@@ -214,4 +221,4 @@ def test_rdma_that_may_not_be_looked_at_is_unknown(
 
     monkeypatch.setattr("novacron._native.verbs.devices", denied)
     with pytest.raises(NativeDeniedError):
-        network.rdma(tree.machine)
+        network.probe_rdma(tree.machine)

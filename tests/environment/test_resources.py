@@ -32,7 +32,7 @@ from novacron.environment.data_access import (
 from novacron.environment.host_class import Measured
 from novacron.environment.ports import PortTakenError
 from novacron.environment.probes.storage import Space
-from novacron.environment.resources import HostBelowMinimumError, survey
+from novacron.environment.resources import HostBelowMinimumError, survey_host
 from novacron.errors import InvalidError
 from novacron.units import GIB, MIB
 from tests.environment.conftest import FakeView, Tree
@@ -75,7 +75,7 @@ def make(data_directory: DataDirectory, view: FakeView, monkeypatch: pytest.Monk
         boot = BootSettings(criticality=criticality or {})
         if measured is not None:
             found = resources.Survey(measured, reasons or {}, 10 * GIB)
-            monkeypatch.setattr(resources, "survey", lambda machine, space: found)
+            monkeypatch.setattr(resources, "survey_host", lambda machine, space: found)
         return Resources(
             ResourcesSettings(**settings),
             LoadedConfiguration(
@@ -206,7 +206,7 @@ async def test_a_disk_that_cannot_be_measured_halts(
     def broken(path: str) -> Space:
         raise OSError(5, "Input/output error")
 
-    monkeypatch.setattr(resources.storage, "measure", broken)
+    monkeypatch.setattr(resources.storage, "measure_space", broken)
     with pytest.raises(DataDirectoryBrokenError, match="Input/output error"):
         await boot_bare(make())
 
@@ -214,7 +214,7 @@ async def test_a_disk_that_cannot_be_measured_halts(
 async def test_a_taken_port_halts_before_anything_listens(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("novacron.environment.ports._is_ours", lambda port, machine: False)
+    monkeypatch.setattr("novacron.environment.ports._is_own_port", lambda port, machine: False)
     with socket.create_server(("127.0.0.1", 0)) as server, pytest.raises(PortTakenError) as caught:
         await boot_bare(make(api_port=server.getsockname()[1]))
     assert caught.value.key == "api.port"
@@ -223,7 +223,7 @@ async def test_a_taken_port_halts_before_anything_listens(
 async def test_the_data_port_halts_a_boot_only_where_somebody_said_that_it_is_critical(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("novacron.environment.ports._is_ours", lambda port, machine: False)
+    monkeypatch.setattr("novacron.environment.ports._is_own_port", lambda port, machine: False)
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         await boot_bare(make(data_port=port))
@@ -265,7 +265,7 @@ async def test_a_disk_that_fills_up_later_degrades_and_does_not_stop_the_node(
     await boot(component)
     assert (await component.health_check(HealthDepth.DEEP)).state is HealthState.HEALTHY
     monkeypatch.setattr(
-        resources.storage, "measure", lambda path: SPACE._replace(free_bytes=10 * MIB)
+        resources.storage, "measure_space", lambda path: SPACE._replace(free_bytes=10 * MIB)
     )
     assert (await component.health_check(HealthDepth.SHALLOW)).state is HealthState.HEALTHY
     health = await component.health_check(HealthDepth.DEEP)
@@ -278,7 +278,7 @@ async def test_a_disk_that_fills_up_later_degrades_and_does_not_stop_the_node(
     def broken(path: str) -> Space:
         raise OSError(5, "Input/output error")
 
-    monkeypatch.setattr(resources.storage, "measure", broken)
+    monkeypatch.setattr(resources.storage, "measure_space", broken)
     assert "Input/output error" in (await component.health_check(HealthDepth.FULL)).message
 
 
@@ -291,7 +291,7 @@ async def test_a_full_disk_is_logged_when_it_begins_and_when_it_ends(
     caplog.clear()
     for free in (200, 99, 50, 105, 99, 111, 150):
         space = SPACE._replace(free_bytes=free * MIB)
-        monkeypatch.setattr(resources.storage, "measure", lambda path, space=space: space)
+        monkeypatch.setattr(resources.storage, "measure_space", lambda path, space=space: space)
         await component.health_check(HealthDepth.DEEP)
     begins, ends = caplog.messages
     assert begins.startswith("the disk is full: 99.0 MiB free")
@@ -320,7 +320,7 @@ def test_an_unlimited_host_offers_all_it_has(
     tree: Tree, sixteen_cpus: Callable[[int], None]
 ) -> None:
     put_host(tree)
-    found = survey(tree.machine, SPACE)
+    found = survey_host(tree.machine, SPACE)
     assert found.measured == Measured(16.0, 16 * GIB, 200 * GIB)
     assert found.reasons == {}
     assert found.free_disk_bytes == 100 * GIB
@@ -330,12 +330,12 @@ def test_control_groups_and_affinity_narrow_the_host(
     tree: Tree, sixteen_cpus: Callable[[int], None]
 ) -> None:
     put_host(tree, str(2 * GIB), "150000 100000")
-    found = survey(tree.machine, SPACE)
+    found = survey_host(tree.machine, SPACE)
     assert found.measured == Measured(1.5, 2 * GIB, 200 * GIB)
     assert found.reasons["cpus"] == "limited by the control group's CPU quota"
     assert found.reasons["memory_bytes"] == "limited by control group /sys/fs/cgroup/node"
     sixteen_cpus(1)
-    found = survey(tree.machine, SPACE)
+    found = survey_host(tree.machine, SPACE)
     assert found.measured.cpus == 1
     assert found.reasons["cpus"] == "affinity leaves 1 of 16"
 
@@ -344,7 +344,7 @@ def test_a_limit_that_cannot_be_read_leaves_the_figures_unknown_not_too_high(
     tree: Tree, sixteen_cpus: Callable[[int], None]
 ) -> None:
     put_host(tree, "some")
-    found = survey(tree.machine, SPACE)
+    found = survey_host(tree.machine, SPACE)
     assert found.measured == Measured(None, None, 200 * GIB)
     assert "control groups cannot be read" in found.reasons["memory_bytes"]
 
@@ -352,6 +352,6 @@ def test_a_limit_that_cannot_be_read_leaves_the_figures_unknown_not_too_high(
 def test_memory_without_a_total_is_unknown(tree: Tree, sixteen_cpus: Callable[[int], None]) -> None:
     put_host(tree)
     tree.put("/proc/meminfo", "")
-    found = survey(tree.machine, SPACE)
+    found = survey_host(tree.machine, SPACE)
     assert found.measured.memory_bytes is None
     assert "MemTotal" in found.reasons["memory_bytes"]

@@ -21,7 +21,7 @@ from typing import Any
 
 from guest.build import APPEND, READY, GuestError, build
 from guest.isolation import isolate_network
-from guest.node import DEADLINE, Node, end_processes
+from guest.node import TIMEOUT_SECONDS, Node, kill_processes
 
 GOOD = "good: "
 """Begins the names of what should be counted. Anything else fails the run."""
@@ -49,7 +49,7 @@ def main() -> int:
             counted["ended early"] += 1
             print(f"soak: {str(exc) or 'interrupted'}", file=sys.stderr)
         finally:
-            end_processes(Path(name))
+            kill_processes(Path(name))
     for what, number in counted.items():
         print(f"{number:6} {what.removeprefix(GOOD)}")
     return any(number for what, number in counted.items() if not what.startswith(GOOD))
@@ -108,7 +108,7 @@ def _memory(node: Node, name: str, *request: str) -> str:
 
 
 def _until(condition: Any) -> None:
-    give_up = time.monotonic() + DEADLINE
+    give_up = time.monotonic() + TIMEOUT_SECONDS
     while not condition():
         if time.monotonic() > give_up:
             raise GuestError("a machine did not get into the state it should be in")

@@ -19,8 +19,8 @@ from guest.archive import Archive
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Where a build of the test's own goes, with the packages that were fetched before."""
     module.build(print)
-    packages = module.FOLDER / "packages"
-    monkeypatch.setattr(module, "FOLDER", tmp_path / "guest")
+    packages = module.BUILD_DIR / "packages"
+    monkeypatch.setattr(module, "BUILD_DIR", tmp_path / "guest")
     shutil.copytree(packages, tmp_path / "guest/packages")
     return tmp_path / "guest"
 
@@ -28,10 +28,10 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.mark.root("creates a device file")
 def test_an_archive_holds_folders_files_links_and_devices(tmp_path: Path) -> None:
     archive = Archive()
-    archive.file("a/b/hello", b"hello\n", executable=True)
-    archive.file("a/b/empty", b"")
-    archive.link("a/link", "b/hello")
-    archive.character_device("dev/console", 5, 1)
+    archive.add_file("a/b/hello", b"hello\n", executable=True)
+    archive.add_file("a/b/empty", b"")
+    archive.add_symlink("a/link", "b/hello")
+    archive.add_character_device("dev/console", 5, 1)
     busybox = module.build(print)[0].with_name("packages") / "bin/busybox"
     subprocess.run([busybox, "cpio", "-id"], input=archive.finish(), cwd=tmp_path, check=True)
     assert (tmp_path / "a/link").read_bytes() == b"hello\n"
@@ -69,7 +69,7 @@ def test_builds_at_once_make_one_guest(folder: Path) -> None:
 
 def test_modprobe_loads_first_what_others_need() -> None:
     needs = {"net": ["virtio", "ring"], "virtio": ["ring"], "ring": []}
-    assert module._modules_dep(needs).splitlines() == [
+    assert module._render_modules_dep(needs).splitlines() == [
         "ring.ko:",
         "virtio.ko: ring.ko",
         "net.ko: virtio.ko ring.ko",
@@ -90,7 +90,7 @@ def kernel_package(folder: Path, top: str, suffix: str, modules: dict[str, str])
     (tree / "DEBIAN").chmod(0o755)
     (tree / "DEBIAN/control").write_text("Package: kernel\nVersion: 1\nArchitecture: all\n")
     module.run("dpkg-deb", "--build", str(tree), str(folder / "kernel.deb"))
-    module._unpack(folder / "kernel.deb", folder / "packages")
+    module._unpack_package(folder / "kernel.deb", folder / "packages")
     return folder / "packages"
 
 
@@ -117,7 +117,7 @@ def test_a_driver_that_the_kernel_lacks_is_named(tmp_path: Path) -> None:
 def test_a_machine_without_apt_is_told_what_the_guest_is_made_of(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "FOLDER", tmp_path)
+    monkeypatch.setattr(module, "BUILD_DIR", tmp_path)
     monkeypatch.setitem(os.environ, "PATH", str(tmp_path))
     with pytest.raises(module.GuestError, match="Debian's packages"):
         module.build(print)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.orchestration.hosts import MIB, Host, boot, run
+from tests.orchestration.qemu_host import MIB, Host, boot, run
 
 pytestmark = pytest.mark.slow
 

@@ -144,5 +144,5 @@ async def test_a_stop_finishes_what_has_begun_and_refuses_the_rest(peer: Peer) -
 
 
 async def test_an_idle_connection_is_closed(peer: Peer, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http2, "IDLE", 0.01)
+    monkeypatch.setattr(http2, "IDLE_TIMEOUT_SECONDS", 0.01)
     assert (await peer.ask(request(1), GoAwayFrame)).error_code == ErrorCodes.NO_ERROR

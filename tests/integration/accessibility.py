@@ -27,13 +27,13 @@ def _axe_source() -> str:
 
 def violations(browser: Browser, rules: list[str] | None = None) -> list[Any]:
     """What axe-core finds in the open dialog, or else in the page; by default with all its standard rules."""
-    if not browser.run("'axe' in window"):
-        browser.run(f"{_axe_source()}\nnull")
+    if not browser.evaluate("'axe' in window"):
+        browser.evaluate(f"{_axe_source()}\nnull")
     options: dict[str, Any] = {"resultTypes": ["violations"], "preload": False}
     if rules:
         options["runOnly"] = rules
     return list(
-        browser.run(f"""axe.run(document.querySelector('dialog[open]') ?? document, {json.dumps(options)})
+        browser.evaluate(f"""axe.run(document.querySelector('dialog[open]') ?? document, {json.dumps(options)})
             .then((result) => result.violations.flatMap(({{id, nodes}}) =>
                 nodes.map((node) => [id, node.html.slice(0, 200), node.failureSummary])))""")
     )

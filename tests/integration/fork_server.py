@@ -47,7 +47,7 @@ def _serve() -> None:
     for name in ("novacron.node.process", "novacron.config.validation", "cryptography.x509"):
         import_module(name)
     import_module("novacron.node.composition").component_classes()
-    import_module("novacron.http").prefetch()
+    import_module("novacron.http").preload_imports()
     import_module("novacron.config").load((), {"api.port": 0, "dwcp.amst.port": 0}, {})
     gc.freeze()
     for line in sys.stdin:

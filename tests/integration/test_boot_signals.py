@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from bench.rest_load import Client, admin_token
-from novacron.config.options import add_configuration_options, load_beside_node
+from bench.backends.rest_load import Client, admin_token
+from novacron.config.options import add_configuration_options, load_for_command
 from tests.integration.commands import run_here
 from tests.integration.node_process import (
     ANY_HOST,
@@ -142,14 +142,14 @@ def test_a_command_beside_the_node_goes_by_what_the_node_runs_with(
     with reloading(data, tmp_path, "api: {rate_burst: 7}\n") as node:
         node.wait_ready()
         (tmp_path / "node.yaml").write_text("api: {rate_burst: 8")
-        found = load_beside_node(args).settings
+        found = load_for_command(args).settings
         assert (found.api.rate_burst, found.system.log_format) == (7, "plain")
         (tmp_path / "node.yaml").write_text("api: {rate_burst: 8}\n")
         node.send(signal.SIGHUP)
         node.wait_log("configuration reloaded")
-        wait_until(lambda: load_beside_node(args).settings.api.rate_burst == 8)
+        wait_until(lambda: load_for_command(args).settings.api.rate_burst == 8)
         assert node.stop() == 0
-    assert load_beside_node(args).settings.api.rate_burst != 8
+    assert load_for_command(args).settings.api.rate_burst != 8
 
 
 @pytest.mark.slow

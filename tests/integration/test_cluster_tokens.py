@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from bench.servers.redis import RedisServer
-from novacron.cluster.token_lookups import ClusterTokensUnavailableError
-from novacron.cluster.tokens import ClusterTokens
+from novacron.cluster.tokens.component import ClusterTokens
+from novacron.cluster.tokens.lookups import ClusterTokensUnavailableError
 from tests.api.cluster import Shared, postgresql_store, table_of_tokens
 from tests.cache.redis_nodes import Node, introduce, new_prefix
 from tests.servers import Cluster, postgresql_cluster

@@ -57,7 +57,7 @@ class Program:
         assert response.status_code < 300, response.content
         return response.parsed
 
-    def follow(self, task: Any, on_outage: Callable[[], object] = lambda: None) -> None:
+    def track(self, task: Any, on_outage: Callable[[], object] = lambda: None) -> None:
         """Until *task* is done, as the guide says: a poll is repeated after 502 to 504."""
         give_up = time.monotonic() + 3 * DEADLINE
         while task.state in ("waiting", "running"):
@@ -128,7 +128,7 @@ def test_a_generated_client_uploads_creates_and_follows_a_migration_over_a_resta
         generate(document, tmp_path)
         monkeypatch.syspath_prepend(tmp_path)
         program = Program(document, proxy, token)
-        call, follow, models = program.call, program.follow, program.models
+        call, follow, models = program.call, program.track, program.models
         with program.client, disk.open("rb") as image:
             follow(call("image_upload", body=program.file(image), name="os").task)
             web = models.CreateVm(name="web", image="os", memory_bytes=32 * MIB)

@@ -12,7 +12,7 @@ import pytest
 import trio
 from trio_websocket import open_websocket_url
 
-from tests.cli.test_support import unpacked
+from tests.cli.support.test_bundle import unpacked
 from tests.integration.two_nodes import LocalNode, Pair
 
 pytestmark = pytest.mark.slow

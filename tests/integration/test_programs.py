@@ -8,10 +8,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+from bench.backends.rest_load import Client, admin_token
 from bench.harness import child_environment
-from bench.node import Boot
-from bench.rest_load import Client, admin_token
-from novacron.api.grpc.messages import POOL, class_of, encode
+from bench.nodes.node import BootedNode
+from novacron.api.grpc.messages import POOL, encode, message_class
 from novacron.api.grpc.methods import SERVICE, camel_case
 from tests.api.grpc.test_calls import assert_same
 from tests.api.routes import OPERATIONS
@@ -24,7 +24,7 @@ def test_the_program_of_the_guide_works_by_rest_grpc_and_websocket(
     [preparation] = re.findall(r"```sh\n(.*?)```", page, re.S)
     programs = re.findall(r"```python\n(.*?)```", page, re.S)
     names = ["rest", "websocket", "grpc"]
-    with Boot(tmp_path / "data") as node:
+    with BootedNode(tmp_path / "data") as node:
         address, token = node.address("rest"), admin_token(node.data_dir)
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         variables = child_environment(NODE=address, TOKEN=token, PATH=path, no_proxy="127.0.0.1")
@@ -45,8 +45,10 @@ def test_the_program_of_the_guide_works_by_rest_grpc_and_websocket(
 def assert_real_answers_fit_their_messages(client: Client) -> None:
     methods = POOL.FindServiceByName(SERVICE).methods_by_name
     for row in OPERATIONS:
-        if row.method == "GET" and set(row.in_path) <= {"vm"}:
+        if row.method == "GET" and set(row.path_fields) <= {"vm"}:
             said = client.call("GET", "/api/v1" + row.path.format(vm="grpc"))
             if said.status == 200:
                 kind = methods[camel_case(row.name)].output_type
-                assert_same(class_of(kind).FromString(encode(kind, said.document)), said.document)
+                assert_same(
+                    message_class(kind).FromString(encode(kind, said.document)), said.document
+                )

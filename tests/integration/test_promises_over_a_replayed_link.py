@@ -20,11 +20,11 @@ from typing import Any
 import pytest
 
 from bench.lab.netns import Veth
-from bench.lab_nodes import LabNode
+from bench.nodes.lab_nodes import LabNode
 from guest.build import APPEND, build
 from novacron.dwcp.pba.traces import read_traces
 from novacron.units import MIB
-from tests.integration import test_machine_moves_over_a_cut_link as moves
+from tests.integration import test_migration_over_a_cut_link as moves
 from tests.integration.node_process import wait_until
 from tests.lab.privilege import needs_lab
 from tests.sampling import soak_only
@@ -76,11 +76,11 @@ def send(one: LabNode, two: LabNode, name: str, mebibytes: int, **terms: Any) ->
     path = one.data / name
     path.write_bytes(os.urandom(MIB) * mebibytes)
     wanted = {"direction": "send", "node": two.peer, "paths": [str(path)], "path": name}
-    return str(one.ask("transfers", wanted | {"codec": "off", "dedup": "never"} | terms)["id"])
+    return str(one.request("transfers", wanted | {"codec": "off", "dedup": "never"} | terms)["id"])
 
 
 def link(node: LabNode) -> Any:
-    return next(iter(node.ask("links")["links"]), {"history": [], "flows": []})
+    return next(iter(node.request("links")["links"]), {"history": [], "flows": []})
 
 
 def test_a_move_says_what_was_promised_and_what_came(hosts: tuple[Veth, LabNode, LabNode]) -> None:
@@ -114,6 +114,6 @@ def test_others_give_way_to_a_deadline_until_it_is_over(
         due = send(one, two, "due", 50, priority="background", deadline_seconds=35)
         wait_until(lambda: any(flow["held_bps"] for flow in link(one)["flows"]), every=0.5)
         assert due[:8] in typed(one, "links")
-        wait_until(lambda: one.ask(f"transfers/{due}")["finished_at"], every=0.5)
+        wait_until(lambda: one.request(f"transfers/{due}")["finished_at"], every=0.5)
         typed(one, "transfers", "show", due)
         wait_until(lambda: not any(flow["held_bps"] for flow in link(one)["flows"]), every=0.5)

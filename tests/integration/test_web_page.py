@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from bench.api_page import show_many
-from bench.browser import Browser, chromium
+from bench.api.page import show_fake_vms
+from bench.browser import Browser, launch_chromium
 from bench.harness import BenchError
 from bench.processes import free_port
 from guest.build import APPEND, READY, build
-from novacron.api.operations.answers import PredictedLink
+from novacron.api.operations.responses import PredictedLink
 from novacron.data_directory import DataDirectory
 from tests.integration.accessibility import COLOUR_RULES, violations
 from tests.integration.node_process import wait_until
@@ -33,7 +33,7 @@ NODE_CELLS = """[...document.querySelectorAll('td')].map((cell) => cell.innerTex
 def browser(tmp_path: Path) -> Iterator[Browser]:
     with ExitStack() as stack:
         try:
-            opened = stack.enter_context(chromium(tmp_path / "browser"))
+            opened = stack.enter_context(launch_chromium(tmp_path / "browser"))
         except BenchError as error:
             if "sandbox" in str(error):
                 unavailable(
@@ -84,23 +84,23 @@ def look_at_dialogs(browser: Browser, *buttons: str) -> None:
 
 def visit(browser: Browser, section: str) -> None:
     browser.click(section, "nav")
-    browser.see(section, "h1")
+    browser.wait_for_text(section, "h1")
 
 
 def submit(browser: Browser, verb: str, fields: dict[str, str | Path | bool] | None = None) -> None:
-    browser.see(verb, "dialog[open]")
+    browser.wait_for_text(verb, "dialog[open]")
     for label, value in (fields or {}).items():
         browser.fill(label, value)
     browser.click(verb)
 
 
 def done(browser: Browser, title: str) -> None:
-    browser.see(f"{title} done", "#notices")
-    browser.run("document.querySelector('#notices [aria-label=Close]')?.click()")
+    browser.wait_for_text(f"{title} done", "#notices")
+    browser.evaluate("document.querySelector('#notices [aria-label=Close]')?.click()")
 
 
 def choose_node(browser: Browser, node: LocalNode) -> None:
-    browser.run(f"""{{
+    browser.evaluate(f"""{{
         const filter = document.querySelector('select[aria-label=Node]');
         [...filter].find((one) => one.text === {node.settings["system.name"]!r}).selected = true;
         filter.dispatchEvent(new Event('change'));
@@ -108,10 +108,10 @@ def choose_node(browser: Browser, node: LocalNode) -> None:
 
 
 def type_in_console(browser: Browser, line: str, answer: str) -> None:
-    browser.see("connected", "serial-console")
+    browser.wait_for_text("connected", "serial-console")
     browser.type(line)
     browser.press("Enter")
-    browser.see(answer, ".xterm-rows")
+    browser.wait_for_text(answer, ".xterm-rows")
 
 
 @pytest.mark.slow
@@ -135,9 +135,9 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     log_in(browser, two)
     browser.wait(f"{NODE_CELLS}.join() === 'node-a,node-b'")
     log_in(browser, one)
-    browser.see("node-b up")
+    browser.wait_for_text("node-b up")
     capacity = one.ask("node/capacity")
-    browser.see(
+    browser.wait_for_text(
         f"0 of {capacity['cpus_limit']} allowed The host has {capacity['cpus']} CPU", "tbody"
     )
 
@@ -148,48 +148,48 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
         browser.click("Upload image")
         submit(browser, "Upload", {"File": file, "Kind": kind})
         done(browser, "Upload image")
-    browser.see("small small.img disk")
+    browser.wait_for_text("small small.img disk")
     look_at_dialogs(browser, "Upload image", "Import from URL", "Delete")
 
     browser.click("Create machine")
     submit(browser, "Create", {"Name": MARKUP, "Memory": "plenty"})
-    browser.see("Memory: write a number and a unit")
+    browser.wait_for_text("Memory: write a number and a unit")
     submit(browser, "Create", {"Memory": " 192 mb"})
-    browser.see("Name: ", "dialog [role=alert]")
+    browser.wait_for_text("Name: ", "dialog [role=alert]")
     browser.click("More options")
     look(browser, "create")
     boot = {"Kernel": "kernel", "Initial file": "initrd", "Kernel command": APPEND}
     submit(browser, "Create", {"Name": "web", "Node": "node-a", **boot})
     done(browser, "Create machine")
-    browser.see("web running node-a 1 192 MiB small")
+    browser.wait_for_text("web running node-a 1 192 MiB small")
     visit(browser, "Images")
-    browser.see("web", "tbody")
+    browser.wait_for_text("web", "tbody")
     look(browser, "images")
 
     visit(browser, "Machines")
     browser.click("web")
     browser.click("Console")
-    browser.see(READY)
+    browser.wait_for_text(READY)
     type_in_console(browser, r"kept=$((6*7)); printf '\e[38;2;9;200;9mis %s\e[m\n' $kept", "is 42")
     look(browser, "console")
     browser.press("]", control=True)
-    assert browser.run("document.activeElement.innerText") == "Full screen"
+    assert browser.evaluate("document.activeElement.innerText") == "Full screen"
 
-    browser.run("window.socketBefore = document.querySelector('serial-console').socket")
+    browser.evaluate("window.socketBefore = document.querySelector('serial-console').socket")
     browser.click("Move")
-    browser.see("Stands still for")
+    browser.wait_for_text("Stands still for")
     look(browser, "move")
     submit(browser, "Move", {"To node": "node-b"})
-    browser.see("Move web working", "#notices")
+    browser.wait_for_text("Move web working", "#notices")
     done(browser, "Move web")
-    browser.see("web running on node-b")
+    browser.wait_for_text("web running on node-b")
     assert [vm["name"] for vm in two.ask("vms")["vms"]] == ["web"]
 
     browser.wait("""{
         const {socket} = document.querySelector('serial-console');
         socket !== socketBefore && socket.readyState === WebSocket.OPEN
     }""")
-    browser.run("document.querySelector('serial-console textarea').focus()")
+    browser.evaluate("document.querySelector('serial-console textarea').focus()")
     type_in_console(browser, "echo still $kept", "still 42")
 
     browser.click("Screen")
@@ -202,7 +202,7 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     look_at_dialog(browser, "Stop")
     submit(browser, "Stop", {"At once": True})
     done(browser, "Stop web")
-    browser.see("The machine does not run")
+    browser.wait_for_text("The machine does not run")
     browser.click("Snapshots")
     look_at_dialog(browser, "Take snapshot")
     submit(browser, "Take snapshot", {"Name": "before"})
@@ -215,16 +215,18 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     look_at_dialog(browser, "Add disk")
     submit(browser, "Add", {"Size": "1,5g"})
     done(browser, "Add disk")
-    browser.see("data disk local 1.5 GiB")
+    browser.wait_for_text("data disk local 1.5 GiB")
     look(browser, "disks")
     look_at_dialogs(browser, "Grow")
     look_at_dialog(browser, "Edit")
     port = free_port()
     submit(browser, "Save", {"Name": "shop", "Published": f"{port}:80"})
     browser.click("Summary")
-    browser.see(f"127.0.0.1:{port}:80/tcp")
+    browser.wait_for_text(f"127.0.0.1:{port}:80/tcp")
 
-    browser.ask("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+    browser.send_command(
+        "Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path)
+    )
     look_at_dialog(browser, "Export")
     submit(browser, "Download")
     done(browser, "Export shop")
@@ -239,66 +241,66 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     browser.click("spare")
     look_at_dialog(browser, "Fail-over")
     submit(browser, "Save", {"If its node": "Restart", "Replicate": "often"})
-    browser.see("Replicate every: write a whole number")
+    browser.wait_for_text("Replicate every: write a whole number")
     submit(browser, "Save", {"Replicate": " 60 Min"})
-    browser.see("Replication Every 1h Replica On node-a, as of")
+    browser.wait_for_text("Replication Every 1h Replica On node-a, as of")
     spare = two.ask("vms/spare")
     assert (spare["on_node_loss"], spare["replicate_seconds"]) == ("restart", 3600)
     look(browser, "machine")
 
     visit(browser, "Quorum")
-    browser.see("has quorum", "h1")
-    browser.see("node-a quorum lost")
-    browser.see("node-b quorum kept 0 of 1 VM would restart spare · Waits: ")
+    browser.wait_for_text("has quorum", "h1")
+    browser.wait_for_text("node-a quorum lost")
+    browser.wait_for_text("node-b quorum kept 0 of 1 VM would restart spare · Waits: ")
     look(browser, "quorum")
     browser.click("spare")
     browser.click("Fail-over")
     submit(browser, "Save", {"If its node": "Wait"})
-    browser.see("Without node-b Waits for that node Replication Every 1h")
+    browser.wait_for_text("Without node-b Waits for that node Replication Every 1h")
     visit(browser, "Pools")
-    browser.see("Replicas on node-a")
-    browser.see("spare node-b")
+    browser.wait_for_text("Replicas on node-a")
+    browser.wait_for_text("spare node-b")
     look(browser, "pools")
     look_at_dialogs(browser, "Clone", "Delete")
     look_at_dialog(browser, "Check")
     submit(browser, "Check")
-    browser.see("Files and records agree", "dialog[open]")
+    browser.wait_for_text("Files and records agree", "dialog[open]")
     look(browser, "pool-check")
     browser.click("Close")
     choose_node(browser, two)
-    browser.see(str(two.data), "tbody")
+    browser.wait_for_text(str(two.data), "tbody")
     for section in ("Components", "Boot", "Links"):
         visit(browser, section)
-        browser.see(f"{section} of node-b", "h1")
-        assert not browser.run("document.querySelector('main [role=alert]')?.innerText")
+        browser.wait_for_text(f"{section} of node-b", "h1")
+        assert not browser.evaluate("document.querySelector('main [role=alert]')?.innerText")
     choose_node(browser, one)
 
     visit(browser, "Tasks")
-    browser.see("vm.migrate web done It stood still for")
+    browser.wait_for_text("vm.migrate web done It stood still for")
     look(browser, "tasks")
     visit(browser, "Overview")
-    browser.see(f"% of {capacity['cpus']} CPU", ".grid")
-    browser.see(" firing: ", ".banner")
+    browser.wait_for_text(f"% of {capacity['cpus']} CPU", ".grid")
+    browser.wait_for_text(" firing: ", ".banner")
     look(browser, "overview")
 
     visit(browser, "Machines")
     browser.click("Select all")
-    browser.see("2 selected")
+    browser.wait_for_text("2 selected")
     browser.click("Select spare")
-    browser.see("1 selected")
+    browser.wait_for_text("1 selected")
     browser.click("Start")
     done(browser, "Start shop")
     browser.click("shop")
-    browser.see("shop running", "h1")
+    browser.wait_for_text("shop running", "h1")
     look_at_dialog(browser, "Delete")
     submit(browser, "Delete")
     done(browser, "Delete shop")
-    browser.see("spare stopped")
+    browser.wait_for_text("spare stopped")
     assert [vm["name"] for vm in two.ask("vms")["vms"]] == ["spare"]
 
     for section, text in (("Events", "node-b vm shop"), ("Audit log", "node-b vm.delete success")):
         visit(browser, section)
-        browser.see(text, "tbody")
+        browser.wait_for_text(text, "tbody")
         look(browser, f"cluster-{section.split()[0].lower()}")
         choose_node(browser, one)
         browser.wait(f"{NODE_CELLS}.length > 0 && {NODE_CELLS}.every((name) => name === 'node-a')")
@@ -306,28 +308,28 @@ def test_the_whole_life_of_a_machine_needs_no_terminal(
     browser.type("migrate/plan success")
     browser.wait("""[...document.querySelectorAll('tbody tr')]
         .every((row) => /vm.migrate.plan\\s+Dry run\\s+success/.test(row.innerText))""")
-    browser.see("first administrator", "tbody")
+    browser.wait_for_text("first administrator", "tbody")
     visit(browser, "Alerts")
-    browser.see("AlwaysOn node-b firing warning", "tbody")
-    browser.see(MARKUP, "tbody")
+    browser.wait_for_text("AlwaysOn node-b firing warning", "tbody")
+    browser.wait_for_text(MARKUP, "tbody")
     look(browser, "alerts")
     choose_node(browser, one)
     browser.wait(f"!{NODE_CELLS}.includes('node-b')")
     two.kill()
     for section in ("Tasks", "Events", "Alerts", "Audit log"):
         visit(browser, section)
-        browser.see("of node-b are missing", ".banner")
+        browser.wait_for_text("of node-b are missing", ".banner")
     look(browser, "missing-node")
     visit(browser, "Quorum")
-    browser.see("spare node-b node-b")
-    browser.see("it has no fail-over")
+    browser.wait_for_text("spare node-b node-b")
+    browser.wait_for_text("it has no fail-over")
     look(browser, "quorum-node-lost")
     browser.click("spare")
-    browser.see("it has no fail-over", ".banner")
+    browser.wait_for_text("it has no fail-over", ".banner")
     look(browser, "stranded")
     look_at_dialog(browser, "Recover")
     submit(browser, "Recover", {"The host of node-b": True})
-    browser.see("spare stopped on node-a", "h1")
+    browser.wait_for_text("spare stopped on node-a", "h1")
     visit(browser, "Overview")
     browser.click("node-b")
     look_at_dialogs(browser, "Remove")
@@ -350,48 +352,50 @@ def test_an_operator_looks_around_a_degraded_node(
     node.start()
     token = log_in(browser, node)
     kept = "[location.search, location.hash, document.cookie, localStorage.length, sessionStorage.length]"
-    assert not any(browser.run(kept))
-    [cookie] = browser.ask("Storage.getCookies")["cookies"]
+    assert not any(browser.evaluate(kept))
+    [cookie] = browser.send_command("Storage.getCookies")["cookies"]
     assert (cookie["httpOnly"], cookie["sameSite"]) == (True, "Strict")
     assert token not in cookie["value"]
 
     browser.click("cache")
-    browser.see(away, "tbody tr")
+    browser.wait_for_text(away, "tbody tr")
     look(browser, "components")
     visit(browser, "Boot")
-    browser.see("security", ".waterfall")
+    browser.wait_for_text("security", ".waterfall")
     look(browser, "boot")
 
     visit(browser, "Links")
-    browser.see("No links yet")
-    browser.pretend("/links", {"links": [busy_link().model_dump()]})
-    browser.see("Measured 9 MiB/s Predicted 7 MiB/s to 12 MiB/s")
-    assert browser.run("document.querySelector('path.band').getBBox().width") == 100
+    browser.wait_for_text("No links yet")
+    browser.mock_response("/links", {"links": [busy_link().model_dump()]})
+    browser.wait_for_text("Measured 9 MiB/s Predicted 7 MiB/s to 12 MiB/s")
+    assert browser.evaluate("document.querySelector('path.band').getBBox().width") == 100
     look(browser, "links")
 
     # By keys alone: from the top of the view to its first button, and through the dialog.
     visit(browser, "Overview")
     browser.click("node-a")
-    browser.see("Capacity")
+    browser.wait_for_text("Capacity")
     browser.press("Tab")
     browser.press("Enter")
     browser.type(MARKUP)
     browser.press("Enter")
-    browser.see(MARKUP, ".banner")
+    browser.wait_for_text(MARKUP, ".banner")
     assert node.ask("node/capacity")["reason"] == MARKUP
     look(browser, "node")
     # The feed tells the page what others do.
-    browser.run("addEventListener('refresh', () => window.told = true)")
-    wait_until(lambda: node.run("node", "uncordon") and browser.run("window.told"), every=0.3)
-    browser.see("node-a up")
+    browser.evaluate("addEventListener('refresh', () => window.told = true)")
+    wait_until(lambda: node.run("node", "uncordon") and browser.evaluate("window.told"), every=0.3)
+    browser.wait_for_text("node-a up")
     look_at_dialogs(browser, "Drain")
 
     visit(browser, "Images")
     browser.click("Upload image")
     file = sparse_image(tmp_path / MARKUP, 1 << 20, (4096, 4096))
     submit(browser, "Upload", {"File": file, "Name": "odd", "Kind": "Disk"})
-    browser.see(MARKUP, "tbody")
-    browser.ask("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
+    browser.wait_for_text(MARKUP, "tbody")
+    browser.send_command(
+        "Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path)
+    )
     browser.click("Export CSV")
     exported = tmp_path / "images.csv"
     wait_until(lambda: exported.exists() and exported.stat().st_size)
@@ -401,7 +405,7 @@ def test_an_operator_looks_around_a_degraded_node(
     browser.click("Upload image")
     large = sparse_image(tmp_path / "large.img", 1 << 30)
     submit(browser, "Upload", {"File": large, "Name": MARKUP})
-    browser.see("Name: ", "dialog [role=alert]")
+    browser.wait_for_text("Name: ", "dialog [role=alert]")
     browser.press("Escape")
 
     visit(browser, "Audit log")
@@ -409,12 +413,12 @@ def test_an_operator_looks_around_a_degraded_node(
     browser.press("/")
     browser.type("/node/Cordon success")
     browser.wait("document.querySelectorAll('tbody tr').length === 1")
-    browser.see("/nodes/node-a/node/cordon", "tbody")
+    browser.wait_for_text("/nodes/node-a/node/cordon", "tbody")
 
     absent = {"name": "fast", "path": "/srv/fast", "state": "absent", "why": "it is not mounted"}
-    browser.pretend("/api/v1/pools", {"pools": [absent]})
+    browser.mock_response("/api/v1/pools", {"pools": [absent]})
     visit(browser, "Pools")
-    browser.see("fast Not shared absent")
+    browser.wait_for_text("fast Not shared absent")
     look_at_dialogs(browser, "Accept")
 
     visit(browser, "Tokens")
@@ -426,60 +430,64 @@ def test_an_operator_looks_around_a_degraded_node(
     browser.click("Create token")
     submit(browser, "Create", {"Name": "a mistake", "Expires": "Never"})
     browser.click("Close")
-    browser.see("viewer all nodes active Never", "tbody")
-    assert viewer not in browser.run("document.documentElement.outerHTML")
+    browser.wait_for_text("viewer all nodes active Never", "tbody")
+    assert viewer not in browser.evaluate("document.documentElement.outerHTML")
     look(browser, "tokens")
     browser.press("/")
     browser.type("mistake")
     browser.wait("document.querySelectorAll('tbody tr').length === 1")
     look_at_dialog(browser, "Revoke")
     submit(browser, "Revoke")
-    browser.see("all nodes revoked", "tbody")
+    browser.wait_for_text("all nodes revoked", "tbody")
 
-    show_many(browser, 1000)
+    show_fake_vms(browser, 1000)
     look(browser, "machines")
     browser.click("Next")
-    browser.see("51–100 of 1000")
+    browser.wait_for_text("51–100 of 1000")
     browser.click("Name")
-    browser.see("web-999", "tbody tr")
+    browser.wait_for_text("web-999", "tbody tr")
     browser.press("/")
     browser.type("WEB-77 stopped")
     browser.wait("document.querySelectorAll('tbody tr').length === 3")
 
     # As on a node that was built without npm.
-    browser.ask("Network.enable")
-    browser.ask("Network.setBlockedURLs", urls=["*/vendor/*"])
-    browser.run("""import('/web/parts/consoles.js').then(() =>
+    browser.send_command("Network.enable")
+    browser.send_command("Network.setBlockedURLs", urls=["*/vendor/*"])
+    browser.evaluate("""import('/web/parts/consoles.js').then(() =>
         document.querySelector('#notices').append(document.createElement('serial-console')))""")
-    browser.see("Install npm")
+    browser.wait_for_text("Install npm")
 
     browser.click("Log out")
     browser.fill("Token", "wrong")
     browser.press("Enter")
-    browser.see("the token is unknown")
+    browser.wait_for_text("the token is unknown")
     look(browser, "login")
-    browser.run("document.querySelector('h1').append(document.createElement('button'))")
+    browser.evaluate("document.querySelector('h1').append(document.createElement('button'))")
     assert "button-name" in [one[0] for one in violations(browser)], "axe-core does look"
     browser.fill("Token", viewer)
     browser.press("Enter")
-    browser.see("No machines yet")
+    browser.wait_for_text("No machines yet")
     assert not {"Create machine", "Audit log"} & set(browser.text().splitlines())
     look(browser, "viewer")
-    sections = browser.run("[...document.querySelectorAll('nav a')].map((link) => link.innerText)")
+    sections = browser.evaluate(
+        "[...document.querySelectorAll('nav a')].map((link) => link.innerText)"
+    )
     assert "Quorum" in sections
     for section in sections:
         visit(browser, section)
-        browser.see(section, ".view h1")
-        assert not browser.run("document.querySelector('main [role=alert]')?.innerText"), section
-        assert not browser.run(
+        browser.wait_for_text(section, ".view h1")
+        assert not browser.evaluate("document.querySelector('main [role=alert]')?.innerText"), (
+            section
+        )
+        assert not browser.evaluate(
             "[...document.querySelectorAll('.changes')].some((one) => one.offsetParent)"
         )
     for section in ("tokens", "audit"):
-        browser.run(f"location.hash = '/{section}'")
-        browser.see(section.title(), "h1")
-        browser.see("needs a token with the role admin")
+        browser.evaluate(f"location.hash = '/{section}'")
+        browser.wait_for_text(section.title(), "h1")
+        browser.wait_for_text("needs a token with the role admin")
     denied = node.ask("audit?search=forbidden")["records"]
     assert not denied, "the page asks for nothing that a viewer may not"
     node.kill()
-    browser.run("location.hash = '/pools'")
-    browser.see("The node does not answer")
+    browser.evaluate("location.hash = '/pools'")
+    browser.wait_for_text("The node does not answer")

@@ -33,12 +33,12 @@ def test_the_page_logs_in_uploads_and_gets_events_and_outlasts_a_restart_through
     node.settings |= SETTINGS
     node.start()
     with nginx(tmp_path / "nginx", f"127.0.0.1:{node.ports['api']}") as proxy:
-        browser.ask("Security.setIgnoreCertificateErrors", ignore=True)
-        browser.ask("Page.addScriptToEvaluateOnNewDocument", source=WATCH_SOCKETS)
+        browser.send_command("Security.setIgnoreCertificateErrors", ignore=True)
+        browser.send_command("Page.addScriptToEvaluateOnNewDocument", source=WATCH_SOCKETS)
         token = (node.data / "secrets/admin.token").read_text().strip()
         browser.log_in(proxy.url, token)
-        assert browser.run("location.pathname") == f"{PATH_PREFIX}/"
-        [cookie] = browser.ask("Storage.getCookies")["cookies"]
+        assert browser.evaluate("location.pathname") == f"{PATH_PREFIX}/"
+        [cookie] = browser.send_command("Storage.getCookies")["cookies"]
         assert (cookie["path"], cookie["secure"]) == (f"{PATH_PREFIX}/api/v1", True)
         assert browser.wait("window.socketUrl").startswith(proxy.url.replace("https", "wss"))
 
@@ -49,20 +49,20 @@ def test_the_page_logs_in_uploads_and_gets_events_and_outlasts_a_restart_through
         done(browser, "Upload image")
         browser.wait("received.some((event) => event.includes('small'))")
 
-        browser.see("small", "tbody")
+        browser.wait_for_text("small", "tbody")
         browser.press("/")
         browser.type("sma")
         node.kill()
-        browser.see("a gateway reports status 502", "[role=alert]")
-        browser.see("small", "tbody")
+        browser.wait_for_text("a gateway reports status 502", "[role=alert]")
+        browser.wait_for_text("small", "tbody")
         look(browser, "outage")
-        browser.run("window.socketUrl = null")
+        browser.evaluate("window.socketUrl = null")
         node.start()
-        browser.see("Log in again", "dialog[open]")
+        browser.wait_for_text("Log in again", "dialog[open]")
         look(browser, "login-again")
         submit(browser, "Log in", {"Token": token})
         browser.wait("!document.querySelector('[role=alert], dialog') && window.socketUrl")
-        assert browser.run("document.querySelector('[type=search]').value") == "sma"
+        assert browser.evaluate("document.querySelector('[type=search]').value") == "sma"
 
     records = [json.loads(line) for line in node.run("audit", "export").splitlines()]
     by_page = [one for one in records if one.get("action") in ("session.open", "image.import")]

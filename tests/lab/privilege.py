@@ -6,9 +6,9 @@ import os
 
 import pytest
 
-from bench.lab.netns import obstacle
+from bench.lab.netns import unavailable_reason
 
-_OBSTACLE = obstacle()
+_OBSTACLE = unavailable_reason()
 
 needs_lab = pytest.mark.skipif(
     _OBSTACLE is not None and not os.environ.get("CI"), reason=_OBSTACLE or "never"

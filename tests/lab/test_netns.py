@@ -15,7 +15,7 @@ import trio
 
 from bench.lab import netns
 from bench.lab.netns import Flow, Lab, LabError, Namespace
-from bench.processes import Measured
+from bench.processes import MeasuredProcess
 from tests.lab.privilege import needs_lab
 from tests.lab.traffic import SocketPair, arrives, connect, datagrams, is_held_up
 
@@ -73,7 +73,7 @@ def test_without_root_there_is_no_laboratory_and_the_reason_is_given(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    assert netns.obstacle() == "network namespaces need root"
+    assert netns.unavailable_reason() == "network namespaces need root"
     with pytest.raises(LabError, match="need root"), Lab():
         pass
 
@@ -81,7 +81,7 @@ def test_without_root_there_is_no_laboratory_and_the_reason_is_given(
 def test_a_missing_tool_is_named_with_its_package(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     monkeypatch.setattr("shutil.which", lambda name: None if name == "tc" else f"/sbin/{name}")
-    assert netns.obstacle() == "tc is not installed (Debian: apt-get install iproute2)"
+    assert netns.unavailable_reason() == "tc is not installed (Debian: apt-get install iproute2)"
 
 
 @needs_lab
@@ -218,7 +218,7 @@ async def test_what_a_killed_process_left_is_swept_and_its_relay_ends_by_itself(
         try:
             assert owner.stdout is not None
             a, b, child, relay = owner.stdout.readline().split()
-            assert not {a, b} & set(netns.sweep()), "its owner lives"
+            assert not {a, b} & set(netns.remove_stale_namespaces()), "its owner lives"
             assert Path("/run/netns", a).exists()
             assert lives(Path("/proc", child))
         finally:
@@ -229,13 +229,13 @@ async def test_what_a_killed_process_left_is_swept_and_its_relay_ends_by_itself(
         mine = lab.namespace("a")
         assert not Path("/run/netns", a).exists()
         assert not Path("/run/netns", b).exists()
-        assert mine.name not in netns.sweep()
+        assert mine.name not in netns.remove_stale_namespaces()
         assert mine.path.exists()
     await dead(Path("/proc", child))
 
 
 @needs_lab
 def test_a_measured_program_runs_where_its_prefix_says(ends: tuple[Namespace, Namespace]) -> None:
-    with Measured(["readlink", "/proc/self/ns/net"], prefix=ends[0].command([])) as process:
+    with MeasuredProcess(["readlink", "/proc/self/ns/net"], prefix=ends[0].command([])) as process:
         there = process.wait(DEADLINE).output.strip()
     assert there == ends[0].run(["readlink", "/proc/self/ns/net"]).strip() != own_namespace()

@@ -7,7 +7,7 @@ import trio
 
 from bench.lab.relay import WanPath, wan
 from novacron._native import tcp
-from novacron.dwcp.acp.sampler import _of_session
+from novacron.dwcp.acp.sampler import _session_counters
 from novacron.dwcp.acp.window import Counters, PathWindow
 from novacron.environment.path import PathMeasure
 from tests.lab.privilege import needs_lab
@@ -26,7 +26,7 @@ class Ended:
 
 
 def counters(near: trio.socket.SocketType) -> Counters:
-    found = _of_session(Ended(), tcp.info(near.fileno()))  # type: ignore[arg-type]
+    found = _session_counters(Ended(), tcp.info(near.fileno()))  # type: ignore[arg-type]
     assert found is not None
     return found
 
@@ -39,7 +39,9 @@ async def measured(path: WanPath, size: int = SIZE) -> PathMeasure:
         with near, far:
             for _ in range(10):
                 await carry((near, far), size // 10)
-                window.note(trio.current_time(), trips=[], session=None, streams=[counters(near)])
+                window.record_round(
+                    trio.current_time(), trips=[], session=None, streams=[counters(near)]
+                )
     return window.measure("peer", same_host=False, rdma=False)
 
 

@@ -11,9 +11,17 @@ from typing import Any
 import pytest
 import trio
 
-from bench import iperf3
+from bench.amst import iperf3
 from bench.lab.netns import LabError
-from bench.lab.relay import FlowState, Relay, Settings, WanPath, binary, join, wan
+from bench.lab.relay import (
+    FlowState,
+    Relay,
+    Settings,
+    WanPath,
+    build_relay,
+    connect_namespaces,
+    wan,
+)
 from tests.lab.privilege import needs_lab
 from tests.lab.traffic import arrives, connect, datagrams, drain, flood, is_held_up
 
@@ -52,9 +60,9 @@ async def numbers(**settings: Any) -> tuple[list[int], Any]:
 
 
 def test_the_program_is_compiled_once() -> None:
-    program = binary()
+    program = build_relay()
     before = program.stat()
-    assert binary() == program
+    assert build_relay() == program
     assert program.stat() == before
 
 
@@ -214,11 +222,11 @@ async def test_what_a_relay_that_is_not_there_misses_is_counted() -> None:
         wan() as path,
         datagrams(path.a, path.b, path.address_a, path.address_b) as ends,
     ):
-        assert path.missed() == (0, 0)
+        assert path.tun_drops() == (0, 0)
         os.kill(path.relay.pid, signal.SIGSTOP)
         ends.send_numbers(25_000)
         os.kill(path.relay.pid, signal.SIGCONT)
-        missed, _ = path.missed()
+        missed, _ = path.tun_drops()
         assert 0 < missed < 25_000
         with trio.fail_after(DEADLINE):
             await settled(path.relay, 25_000 - missed)
@@ -226,7 +234,7 @@ async def test_what_a_relay_that_is_not_there_misses_is_counted() -> None:
 
 async def test_two_relays_between_the_same_namespaces_are_two_paths() -> None:
     with wan() as first, trio.fail_after(DEADLINE):
-        second = join(first.lab, first.a, first.b, Settings(), device="wan1")
+        second = connect_namespaces(first.lab, first.a, first.b, Settings(), device="wan1")
         over_first = await connect(first.a, first.b, first.address_b)
         over_second = await connect(first.a, first.b, second.address_b)
         second.relay.change(loss=1.0)
@@ -257,7 +265,7 @@ def test_what_makes_no_sense_is_refused_and_changes_nothing() -> None:
         relay.police(1e6, flows=",".join("1" * 64))
         with pytest.raises(LabError, match="too many rules"):
             relay.police(1e6, flows="1")
-        relay.police_none()
+        relay.clear_policing()
         relay.police(1e6, flows="1")
 
 

@@ -121,7 +121,7 @@ async def test_an_unwritable_directory_is_said_and_standard_error_goes_on(
 async def test_a_quiet_node_is_healthy_again_once_the_file_can_be_written(
     data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("novacron.log.writer.RETRY_AFTER", 0.01)
+    monkeypatch.setattr("novacron.log.writer.RETRY_SECONDS", 0.01)
     data_directory.log.write_text("a file, not a directory")
     node = Node()
     early.configure("info", "plain")
@@ -156,7 +156,7 @@ async def test_shutting_down_without_having_started_is_harmless(
 async def test_lost_early_records_are_said_in_the_file(
     data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(early, "MAX_EARLY", 1)
+    monkeypatch.setattr(early, "MAX_EARLY_RECORDS", 1)
     early.configure("info", "plain")
     log.info("kept")
     log.info("lost")

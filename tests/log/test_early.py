@@ -102,22 +102,22 @@ def test_early_records_are_handed_over_in_order_with_their_words_fixed(stderr: C
     values[0] = "changed"
     log.info("two")
     handed: list[str] = []
-    assert early.hand_over(lambda record: handed.append(record.getMessage())) == 0
+    assert early.flush_buffer(lambda record: handed.append(record.getMessage())) == 0
     assert handed == ["['one']", "two"]
     log.info("three")
-    assert early.hand_over(lambda record: handed.append(record.getMessage())) == 0
+    assert early.flush_buffer(lambda record: handed.append(record.getMessage())) == 0
     assert len(handed) == 2
 
 
 def test_early_records_are_bounded_and_the_first_ones_are_kept(
     stderr: Captured, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(early, "MAX_EARLY", 3)
+    monkeypatch.setattr(early, "MAX_EARLY_RECORDS", 3)
     early.configure("info", "plain")
     for number in range(5):
         log.info("line %d", number)
     handed: list[str] = []
-    assert early.hand_over(lambda record: handed.append(record.getMessage())) == 2
+    assert early.flush_buffer(lambda record: handed.append(record.getMessage())) == 2
     assert handed == ["line 0", "line 1", "line 2"]
 
 
@@ -130,7 +130,7 @@ def test_a_reader_that_went_away_breaks_nothing(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(sys, "stderr", None)
     log.info("into nothing")
     handed: list[str] = []
-    early.hand_over(lambda record: handed.append(record.getMessage()))
+    early.flush_buffer(lambda record: handed.append(record.getMessage()))
     assert handed == ["into the void", "into nothing"]
 
 

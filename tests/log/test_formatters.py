@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from novacron.config import load
 from novacron.config.errors import ConfigInvalidError
 from novacron.log import bind
-from novacron.log.formatters import MAX_LINE, JsonFormatter, PlainFormatter, timestamp
+from novacron.log.formatters import MAX_LINE_CHARS, JsonFormatter, PlainFormatter, timestamp
 
 
 def record(message: object, *args: object, **extra: object) -> logging.LogRecord:
@@ -164,12 +164,12 @@ def test_what_a_peer_sends_cannot_forge_a_line_or_steer_the_terminal(
 
 def test_a_line_is_bounded_and_still_json() -> None:
     found = as_object(
-        record("x" * 10 * MAX_LINE, **{f"field{n}": "y" * MAX_LINE for n in range(100)})
+        record("x" * 10 * MAX_LINE_CHARS, **{f"field{n}": "y" * MAX_LINE_CHARS for n in range(100)})
     )
     assert found["truncated"] is True
-    assert found["message"].endswith(f"… ({10 * MAX_LINE} characters)")
-    assert len(json.dumps(found)) < MAX_LINE
-    assert len(PlainFormatter().format(record("x" * 10 * MAX_LINE))) < MAX_LINE + 100
+    assert found["message"].endswith(f"… ({10 * MAX_LINE_CHARS} characters)")
+    assert len(json.dumps(found)) < MAX_LINE_CHARS
+    assert len(PlainFormatter().format(record("x" * 10 * MAX_LINE_CHARS))) < MAX_LINE_CHARS + 100
 
 
 @given(

@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.log import register_secret
-from novacron.log.formatters import MAX_LINE, JsonFormatter, PlainFormatter
+from novacron.log.formatters import MAX_LINE_CHARS, JsonFormatter, PlainFormatter
 from novacron.log.redaction import MASK, forget_secret, mask
 
 SECRET = 'planted "secret"\\ with ünicode'
@@ -101,12 +101,12 @@ def test_a_registered_value_is_masked_wherever_it_stands(
 
 
 @pytest.mark.parametrize("formatter", FORMATTERS, ids=["json", "plain"])
-@pytest.mark.parametrize("before", [1015, MAX_LINE - 60])
+@pytest.mark.parametrize("before", [1015, MAX_LINE_CHARS - 60])
 def test_cutting_a_long_line_leaves_no_half_of_a_secret(
     formatter: logging.Formatter, before: int
 ) -> None:
     register_secret("hunter2hunter2")
-    text = "x" * before + "hunter2hunter2" + "x" * MAX_LINE
+    text = "x" * before + "hunter2hunter2" + "x" * MAX_LINE_CHARS
     for made in (record(text), record("see", long=text), record("see", long=[text])):
         assert "hunter2" not in formatter.format(made)
 

@@ -196,7 +196,7 @@ def test_a_disk_that_refuses_is_told_once_and_tried_again_later(
     assert failures == [os.strerror(number)]
     assert writer.failure == os.strerror(number)
     refuse = False
-    now += module.RETRY_AFTER
+    now += module.RETRY_SECONDS
     writer.put("back")
     assert tried.acquire(timeout=DEADLINE)
     assert writer.close(DEADLINE)

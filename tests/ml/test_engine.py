@@ -11,11 +11,11 @@ from novacron.config.schema import DwcpSettings
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.pba.service import Pba
 from novacron.ml import registry
-from novacron.ml.engine import AGAIN, LOOK, Engine
+from novacron.ml.engine import POLL_INTERVAL_SECONDS, REEVALUATE_SECONDS, Engine
 from novacron.ml.errors import ModelRefusedError, ModelUnavailableError
 from novacron.ml.serving import GAUGES, IN_USE
 from novacron.ml.weights import pack
-from novacron.orchestration.vms.lifetimes import Life, classified
+from novacron.orchestration.vms.lifetimes import VmLifetime, classify_lifetimes
 from novacron.placement.lifetimes import Curves, Lives
 
 PETS = [(0, 1e7, False)] * 60
@@ -87,7 +87,7 @@ async def test_what_fails_its_test_prediction_is_not_promoted(tmp_path):
 
 
 async def test_old_versions_go_unless_they_were_promoted(tmp_path, monkeypatch):
-    monkeypatch.setattr(registry, "KEPT", 2)
+    monkeypatch.setattr(registry, "MAX_VERSIONS", 2)
     served = await promoted_twice(tmp_path)
     for _ in range(4):
         await served.add(b"", {})
@@ -117,7 +117,7 @@ async def test_curves_that_the_own_machines_belie_give_way_to_trained_ones(tmp_p
 async def test_a_link_under_load_gets_the_model_and_its_loss_is_seen(
     tmp_path, nursery, monkeypatch
 ):
-    monkeypatch.setattr("novacron.ml.engine.LOOK", 0.01)
+    monkeypatch.setattr("novacron.ml.engine.POLL_INTERVAL_SECONDS", 0.01)
     pba = Pba(DataDirectory(tmp_path), DwcpSettings, tuple, tuple)
     engine, _, _ = await opened(tmp_path, pba)
     served, chance = engine.model("bandwidth"), numpy.random.default_rng(1)
@@ -125,7 +125,7 @@ async def test_a_link_under_load_gets_the_model_and_its_loss_is_seen(
     assert served.model is None
     with trio.fail_after(60):
         while None in served.quality:
-            await pba._outlook.observe({"peer": chance.uniform(1e6, 2e6)})
+            await pba._forecasts.observe({"peer": chance.uniform(1e6, 2e6)})
     assert served.quality.samples
 
 
@@ -135,7 +135,7 @@ class PbaStandIn:
     async def wanted(self):
         """At once."""
 
-    async def use(self, model):
+    async def set_model(self, model):
         self.model = model
 
     def quality(self):
@@ -152,9 +152,9 @@ async def test_a_bandwidth_model_that_drifts_is_set_aside_for_a_while(
     await engine.model("bandwidth").load()
     nursery.start_soon(engine.run)
     for pba.loss, seconds, used in (
-        (1.0, 2 * LOOK, True),
-        (2.0, 2 * LOOK, False),
-        (1.0, AGAIN + 2 * LOOK, True),
+        (1.0, 2 * POLL_INTERVAL_SECONDS, True),
+        (2.0, 2 * POLL_INTERVAL_SECONDS, False),
+        (1.0, REEVALUATE_SECONDS + 2 * POLL_INTERVAL_SECONDS, True),
     ):
         await trio.sleep(seconds)
         assert (pba.model is not None) == used == IN_USE.values["bandwidth",]
@@ -163,5 +163,5 @@ async def test_a_bandwidth_model_that_drifts_is_set_aside_for_a_while(
 
 def test_machines_are_a_series_by_name_and_time():
     made = (("job-1", 0), ("Job-2", 10), ("web", 20), ("job-3", 1000))
-    found = classified(Life(name, 1, 0, at) for name, at in made)
+    found = classify_lifetimes(VmLifetime(name, 1, 0, at) for name, at in made)
     assert [kind for kind, _ in found.values()] == [0, 1, 0, 0]

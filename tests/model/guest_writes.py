@@ -94,7 +94,7 @@ class RacingWriter:
         self._random = random
         self._source_pid = source_pid
         self._ended = threading.Event()
-        self.acknowledged = 0
+        self.on_acked = 0
 
     @contextmanager
     def writing(self, task_seconds: float) -> Iterator[None]:
@@ -133,7 +133,7 @@ class RacingWriter:
                     time.sleep(0.005)
             pool, content = self._disks[name]
             self._disks[name] = Disk(pool, content.written(index, value))
-            self.acknowledged += 1
+            self.on_acked += 1
 
     def _begin(self, line: str) -> bool:
         monitor = self._monitor

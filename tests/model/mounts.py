@@ -6,7 +6,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from novacron.vm.qemu.installation import FIRMWARE
+from novacron.vm.qemu.installation import UEFI_FILES
 
 NODES = ("a", "b")
 POOLS = ("local", "small", "shared", "undeclared")
@@ -30,7 +30,7 @@ def mount_firmware(root: Path) -> None:
     share, code = Path("/usr/share"), root / "firmware.o"
     layer = root / "share"
     _run("as", "--32", "-o", code, Path(__file__).with_name("firmware.s"))
-    uefi, variables = (layer / Path(path).relative_to(share) for path in FIRMWARE[0])
+    uefi, variables = (layer / Path(path).relative_to(share) for path in UEFI_FILES[0])
     for file in (uefi, layer / "qemu" / "bios-256k.bin"):
         file.parent.mkdir(parents=True, exist_ok=True)
         _run("objcopy", "-O", "binary", "-j", ".text", code, file)

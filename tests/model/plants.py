@@ -19,21 +19,21 @@ async def _nothing(*_: Any) -> None:
 def stale_undo() -> None:
     """The undo of a restore fails in a full pool. Later tasks pass it, and the node's next start replays it
     on whatever the VM has become."""
-    from novacron.orchestration.tasks.queue import Tasks
     from novacron.orchestration.vms.restores import Restores
+    from novacron.tasks.queue import Tasks
 
     roll_back = Restores._roll_back
 
     async def blindly(self: Any, undo: Any) -> None:
-        vm = self._inventory.machines.get(undo.id)
+        vm = self._inventory.vms.get(undo.id)
         if vm is None:
             return
         for disk in vm.disks:
-            await self._pools.require(self._pools.get(disk.pool), 1024**2, "a merge")
+            await self._pools.require_space(self._pools.get(disk.pool), 1024**2, "a merge")
         if vm.disks != undo.hardware.disks and {one.file for one in vm.disks}.isdisjoint(
             file for _, file in undo.made
         ):
-            await self._power.stop(vm, force=True, within=0)
+            await self._power.stop(vm, force=True, timeout_seconds=0)
             changes = {"current": undo.current, "wanted": undo.wanted}
             await self._inventory.save(vm.with_hardware(undo.hardware).model_copy(update=changes))
         await roll_back(self, undo)
@@ -51,8 +51,8 @@ def shrinking_resize() -> None:
     resize = Disks._resize
 
     async def unchecked(self: Any, context: Any, arguments: Any) -> None:
-        guest = await self._layers.guest(arguments.id)
-        vm = self._inventory.machine(arguments.id)
+        guest = await self._layers.reconciled_guest(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
         disk = next((one for one in vm.disks if one.id == arguments.disk), None)
         if guest is None or disk is None or not 0 < arguments.size < disk.size_bytes:
             return await resize(self, context, arguments)
@@ -81,7 +81,7 @@ def deleting_migration() -> None:
         return (pool.name,) if pool.name == "shared" else ()
 
     async def remove_all(self: Any, step: Any) -> None:
-        vm = self._inventory.machines.get(step.id)
+        vm = self._inventory.vms.get(step.id)
         if vm is not None and vm.move is not None and vm.move.state == "arriving":
             await self._provisioner.remove_files(vm, vm.move.shared)
         await end_arrival(self, step)
@@ -95,11 +95,11 @@ def early_mirror_end() -> None:
     """A live migration stops copying the disks once they are equal, though the guest goes on writing."""
     from novacron.vm.live import mirroring
 
-    until_equal = mirroring.until_equal
+    until_equal = mirroring.wait_ready
 
     async def and_end(guest: Any, *arguments: Any) -> None:
         await until_equal(guest, *arguments)
-        await mirroring.end(guest)
+        await mirroring.complete_mirrors(guest)
 
     _replace(mirroring, "until_equal", and_end)
 

@@ -247,8 +247,8 @@ class Steps:
             yield
             # Merges and rollbacks are tasks of their own.
             self._checks.settle(self.model)
-        self._note(f"     the guest made {writer.acknowledged} writes meanwhile")
-        self.tally[f"(writes in {type(first).__name__})", "done"] += writer.acknowledged
+        self._note(f"     the guest made {writer.on_acked} writes meanwhile")
+        self.tally[f"(writes in {type(first).__name__})", "done"] += writer.on_acked
 
     # --- Trouble ---------------------------------------------------------------------------------
 
@@ -374,7 +374,7 @@ class Steps:
         for node, name in list(self.model.images):
             # A shared image goes from both nodes at once.
             if (node, name) in self.model.images:
-                self._perform([DeleteImage(node, name, everywhere=True)])
+                self._perform([DeleteImage(node, name, all_uses=True)])
         mounts = self._cluster.mounts
         left = [
             path for node in NODES for pool in POOLS for path in _files(mounts.storage(node, pool))

@@ -13,7 +13,7 @@ from bench.processes import free_port
 from bench.servers.tls import Tls
 from novacron.config.schema import MonitoringSettings
 from novacron.monitoring.alerts.core import Alert
-from novacron.monitoring.alerts.receivers import Receiver, configured
+from novacron.monitoring.alerts.receivers import Receiver, configured_receivers
 from tests.integration.commands import run_here
 from tests.integration.node_process import DEADLINE
 from tests.monitoring.servers import Inbox
@@ -26,7 +26,9 @@ NOTE = DOWN._replace(labels={"alertname": "Note", "severity": "info"})
 
 def receiver(authority: Tls | None = None, **alerts: object) -> Receiver:
     trusted = str(authority.ca_certificate) if authority else None
-    [found] = configured(MonitoringSettings(ca_certificate=trusted, alerts=alerts), "node-a")
+    [found] = configured_receivers(
+        MonitoringSettings(ca_certificate=trusted, alerts=alerts), "node-a"
+    )
     return found
 
 

@@ -7,7 +7,7 @@ import pytest
 from novacron import observe, spans
 from novacron.config.schema import MonitoringSettings
 from novacron.log.redaction import register_secret
-from novacron.monitoring.tracing import BATCH, Exporter
+from novacron.monitoring.tracing import MAX_BATCH_SPANS, Exporter
 from novacron.protocol.codes import FEATURE_REQUESTS, FEATURE_TRACES
 from tests.api.stand_ins import IdentityStandIn
 from tests.monitoring.servers import Inbox, attributes
@@ -19,9 +19,9 @@ TRACE, PARENT = "ab" * 16, "cd" * 8
 @pytest.fixture
 def ended() -> Iterator[list[spans.Span]]:
     found: list[spans.Span] = []
-    spans.record(found.append)
+    spans.set_sink(found.append)
     yield found
-    spans.record(None)
+    spans.set_sink(None)
 
 
 def test_no_span_is_made_without_an_endpoint() -> None:
@@ -30,9 +30,9 @@ def test_no_span_is_made_without_an_endpoint() -> None:
 
 def test_what_outlives_a_span_is_no_part_of_its_trace(ended: list[spans.Span]) -> None:
     with spans.begin("call") as call:
-        later = spans.within(call)
-        assert later.run(spans.part, "request").parent_id == call.id
-    assert later.run(spans.part, "heartbeat") is spans.UNTRACED
+        later = spans.context_with(call)
+        assert later.run(spans.child_span, "request").parent_id == call.id
+    assert later.run(spans.child_span, "heartbeat") is spans.UNTRACED
 
 
 @pytest.mark.parametrize(
@@ -46,8 +46,11 @@ def test_what_outlives_a_span_is_no_part_of_its_trace(ended: list[spans.Span]) -
     ],
 )
 def test_a_valid_parent_decides_on_sampling(ended: list, header: str, recorded: int) -> None:
-    spans.record(ended.append, ratio=0.0)
-    with spans.begin("call", "server", spans.parent_in(header.encode())), spans.part("request"):
+    spans.set_sink(ended.append, ratio=0.0)
+    with (
+        spans.begin("call", "server", spans.parse_traceparent(header.encode())),
+        spans.child_span("request"),
+    ):
         pass
     assert [span.trace_id.hex() for span in ended] == [TRACE] * recorded
 
@@ -55,9 +58,9 @@ def test_a_valid_parent_decides_on_sampling(ended: list, header: str, recorded: 
 async def test_spans_wait_for_a_collector_that_is_away_unless_it_rejects_them(ended: list) -> None:
     outcomes = observe.Counter("novacron_test_spans_total", "For a test.", ("outcome",))
     register_secret("secret-in-a-span")
-    for _ in range(BATCH + 1):
+    for _ in range(MAX_BATCH_SPANS + 1):
         span = spans.begin("file \udcff")
-        span.note(size=1, share=0.5, whole=True)
+        span.set_attributes(size=1, share=0.5, whole=True)
         span.end("refused secret-in-a-span")
     with Inbox() as inbox:
         settings = MonitoringSettings(tracing={"endpoint": f"{inbox.url}/v1/traces/"})
@@ -65,8 +68,8 @@ async def test_spans_wait_for_a_collector_that_is_away_unless_it_rejects_them(en
         for inbox.status in (503, 200, 400, 401, 404, 500):
             spans.begin("more").end()
             await exporter.flush()
-    assert outcomes.values == {("sent",): BATCH + 3, ("dropped",): 4}
-    assert len(inbox.spans) == BATCH + 3
+    assert outcomes.values == {("sent",): MAX_BATCH_SPANS + 3, ("dropped",): 4}
+    assert len(inbox.spans) == MAX_BATCH_SPANS + 3
     _, first = inbox.spans[0]
     assert attributes(first) == {"novacron.size": 1, "novacron.share": 0.5, "novacron.whole": True}
     assert first.status.message.startswith("refused")

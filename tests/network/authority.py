@@ -133,13 +133,13 @@ class Certificates:
         pem = self.paths[0].read_text()
         return ssl.PEM_cert_to_DER_cert(pem)
 
-    def issuer(self) -> str:
+    def issuer_hash(self) -> str:
         return ""
 
-    def replaced(self, authority: str) -> bool:
+    def is_retired_ca(self, authority: str) -> bool:
         return False
 
-    def succeeded_by(self, authority: str) -> bool:
+    def is_superseded_by(self, authority: str) -> bool:
         return False
 
     def identify(self, der: bytes, presented: Sequence[bytes] = ()) -> Identity:
@@ -152,7 +152,7 @@ class Certificates:
         serial = f"{certificate.serial_number:x}"
         if (revoked := self.revocations.find(serial)) is not None:
             error = PeerRejectedError("not served any more", why=f"{serial} {revoked}")
-            error.told = error.why
+            error.peer_message = error.why
             raise error
         return Identity(uri.removeprefix(NODE_URI), serial)
 

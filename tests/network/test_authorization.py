@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from novacron.errors import NovaCronError
-from novacron.network.authorization import guarded
+from novacron.network.authorization import with_authorization
 from novacron.network.errors import PeerForbiddenError
 from novacron.security import Role, Rule
 from novacron.security.access.policy import RULES
@@ -38,7 +38,7 @@ def handler() -> Handler:
 
 
 def guard(handler: Handler, audit: Audit) -> Any:
-    return guarded("test.method", handler, cast(Any, audit))
+    return with_authorization("test.method", handler, cast(Any, audit))
 
 
 def test_a_method_without_a_rule_cannot_be_registered(handler: Handler) -> None:
@@ -122,5 +122,5 @@ async def test_a_change_whose_session_ended_meanwhile_is_recorded_as_failed(
         raise AssertionError
 
     with trio.CancelScope() as scope:
-        await guarded("test.method", wait, cast(Any, audit))(SESSION, b"")
+        await with_authorization("test.method", wait, cast(Any, audit))(SESSION, b"")
     assert [record["outcome"] for record in audit.records] == ["started", "failure"]

@@ -144,7 +144,7 @@ async def test_a_peer_that_does_not_answer_the_goodbye_is_not_waited_for(
     certificates: Callable[[int], Certificates],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("novacron.network.component.GOODBYE_TIMEOUT", 0.1)
+    monkeypatch.setattr("novacron.network.component.GOODBYE_TIMEOUT_SECONDS", 0.1)
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             node = await make_node(1, ping_interval=60).start(nursery)
@@ -380,7 +380,7 @@ async def test_deep_health_connects_to_the_own_listener_without_a_failed_handsha
 async def test_a_listener_that_does_not_take_connections_is_unhealthy(
     make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("novacron.network.component.PROBE_TIMEOUT", 0.05)
+    monkeypatch.setattr("novacron.network.component.PROBE_TIMEOUT_SECONDS", 0.05)
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             node = await make_node(1).start(nursery)

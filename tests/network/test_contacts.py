@@ -54,7 +54,7 @@ class FakeSession:
         self.outcome = None
         self.node_id = node_id
         self.peer = _Party(advertised)
-        self.machine = _Machine()
+        self.protocol = _Machine()
 
 
 class World:
@@ -84,13 +84,13 @@ class World:
         return cast(PeerSession, FakeSession(self.nodes[address]))
 
     def serve(self, session: PeerSession, address: str) -> None:
-        self.contacts.learn(session, address)
+        self.contacts.remember_addresses(session, address)
         self.registry._by_node[session.node_id] = {"boot": session}
 
     def meet(self, node_id: str, advertised: str = "") -> PeerSession:
         """*node_id* has dialled this node."""
         session = cast(PeerSession, FakeSession(node_id, advertised))
-        self.contacts.learn(session, None)
+        self.contacts.remember_addresses(session, None)
         self.registry._by_node[node_id] = {"boot": session}
         return session
 
@@ -241,7 +241,7 @@ async def test_a_node_without_an_address_has_a_remedy() -> None:
 async def test_a_session_that_is_about_to_end_is_not_handed_out() -> None:
     world = World(host_1=FIRST)
     leaving = await world.contacts.reach("host:1")
-    cast(Any, leaving.machine).state = State.LEAVING
+    cast(Any, leaving.protocol).state = State.LEAVING
     assert await world.contacts.reach(FIRST) is not leaving
 
 
@@ -324,13 +324,13 @@ def test_what_is_remembered_is_bounded() -> None:
     world = World()
     for number in range(MAX_NODES + 10):
         session = cast(PeerSession, FakeSession(f"{number:08d}"))
-        world.contacts.learn(session, f"host:{number + 1}")
+        world.contacts.remember_addresses(session, f"host:{number + 1}")
     assert len(world.contacts._addresses) == MAX_NODES
     assert len(world.contacts._dialled) == MAX_NODES
     assert "00000000" not in world.contacts._addresses
     session = cast(PeerSession, FakeSession("moves"))
     for number in range(10):
-        world.contacts.learn(session, f"place:{number + 1}")
+        world.contacts.remember_addresses(session, f"place:{number + 1}")
     assert len(world.contacts._addresses["moves"]) == MAX_ADDRESSES
     assert world.contacts._addresses["moves"][0] == "place:10"
 

@@ -20,7 +20,7 @@ def methods_of_the_tests(
 ) -> None:
     peer_methods("echo")
     # A busy machine may keep a node that runs from answering for long.
-    monkeypatch.setattr(id_conflicts, "ANSWER_WITHIN", 60)
+    monkeypatch.setattr(id_conflicts, "PING_TIMEOUT_SECONDS", 60)
 
 
 async def echo(session: PeerSession, body: bytes) -> bytes:
@@ -93,7 +93,7 @@ async def test_a_restored_node_takes_the_place_of_a_dead_one(
     make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whose session looks well still, as after a power cut: nobody has closed the connection."""
-    monkeypatch.setattr(id_conflicts, "ANSWER_WITHIN", 2)
+    monkeypatch.setattr(id_conflicts, "PING_TIMEOUT_SECONDS", 2)
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             dead = await make_node(2).start(nursery)
@@ -101,7 +101,7 @@ async def test_a_restored_node_takes_the_place_of_a_dead_one(
             await one.wait_session(dead)
             there = await dead.wait_session(one)
             # It reads no more, and so answers nothing.
-            monkeypatch.setattr(there, "_take", lambda events: None)
+            monkeypatch.setattr(there, "_handle_events", lambda events: None)
             await dead.network.shutdown()
             restored = copy_of(dead, make_node, 2, seeds=(one.address,))
             await restored.start(nursery)

@@ -53,7 +53,7 @@ async def test_a_node_that_is_removed_is_forgotten_by_all_until_it_is_started_ag
             third = await make_node(3, seeds=(first.address,)).start(nursery)
             for node in (first, second):
                 await wait_known(node, "node-1", "node-2", "node-3")
-            assert await second.network.witnesses(third.id) == [first.id]
+            assert await second.network.find_witnesses(third.id) == [first.id]
             assert not await first.network.remove_member(third.id)
             assert "node-3" in names(first), "it is there"
             await third.network.drain()
@@ -107,7 +107,7 @@ async def test_members_find_each_other_after_a_restart_without_their_seed(
             second = make_node(2, data=roots[2], seeds=seeds, port=reserved_port)
             await second.start(nursery)
             third = await make_node(3, data=roots[3], seeds=seeds).start(nursery)
-            third.network.members.supersede(1 << 40)
+            third.network.members.bump_incarnation(1 << 40)
             await wait_known(third, "node-1", "node-2", "node-3")
             await third.network.reach("node-2")
             await until(lambda: len(second.network.members.all()) == 2)
@@ -189,7 +189,7 @@ async def test_a_removal_outlasts_dead_sessions_and_a_restart(
 
 async def until_no_witness(node: Node, dead: Node) -> None:
     """The answer to a ping from before the power loss may still arrive."""
-    while await node.network.witnesses(dead.id):
+    while await node.network.find_witnesses(dead.id):
         pass
 
 
@@ -236,7 +236,7 @@ async def test_who_has_met_neither_of_two_nodes_under_one_id_sends_to_neither(
     make_node: MakeNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # The conflict may be passed on only with the periodic exchange.
-    monkeypatch.setattr("novacron.network.members.TELL_EVERY", 2.0)
+    monkeypatch.setattr("novacron.network.members.PUSH_PULL_INTERVAL_SECONDS", 2.0)
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             first = await make_node(1).start(nursery)
@@ -246,7 +246,7 @@ async def test_who_has_met_neither_of_two_nodes_under_one_id_sends_to_neither(
                 node.view.boot_id = boot_id
                 await node.start(nursery)
                 await until(lambda: "node-2" in names(third))
-            await until(lambda: node.id in first.network._registry.disputed)
+            await until(lambda: node.id in first.network._registry.duplicate_ids)
             members = third.network._members
             assert members is not None
             await until(lambda: members._in_use)

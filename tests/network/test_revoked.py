@@ -22,7 +22,7 @@ async def test_a_revoked_node_says_that_it_was_since_when_and_what_to_do(
             revocations = first.security.certificates.revocations
             monkeypatch.setattr(revocations, "serials", {session.serial})
             first.network.expel_revoked()
-            told = await until(lambda: second.network.shut_out)
+            told = await until(lambda: second.network.rejection_reason)
             assert f"{session.serial} was revoked at 2027-01-15" in told
             assert "keyCompromise" in told
             assert f"--node-id {second.id}" in told
@@ -31,9 +31,9 @@ async def test_a_revoked_node_says_that_it_was_since_when_and_what_to_do(
             assert f"{session.serial} was revoked at 2027-01-15" in error
             handshakes = second.network._handshakes
             assert handshakes is not None
-            handshakes.shut_out = ""
+            handshakes.rejection_reason = ""
             nursery.start_soon(_dial, first, second.address)
-            await until(lambda: second.network.shut_out)
+            await until(lambda: second.network.rejection_reason)
             nursery.cancel_scope.cancel()
 
 

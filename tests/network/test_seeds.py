@@ -27,14 +27,14 @@ class FakeSession:
         self.ended = trio.Event()
         self.seed_name: str | None = None
         self.boot_id = "boot"
-        self.machine = SimpleNamespace(state=State.OPEN)
+        self.protocol = SimpleNamespace(state=State.OPEN)
 
 
 class Bench:
     """A seed whose dialling this test answers."""
 
     def __init__(self, lifetimes: Sequence[float | Exception]) -> None:
-        self.answers = list(lifetimes)
+        self.ping = list(lifetimes)
         self.dialled: list[float] = []
         self.registry = SessionRegistry()
         self.nursery: trio.Nursery | None = None
@@ -50,7 +50,7 @@ class Bench:
     async def dial(self, host: str, port: int) -> PeerSession:
         assert (host, port) == ("host", 7401)
         self.dialled.append(trio.current_time())
-        answer = self.answers.pop(0) if self.answers else ConnectError("cannot connect")
+        answer = self.ping.pop(0) if self.ping else ConnectError("cannot connect")
         if isinstance(answer, Exception):
             raise answer
         self.lifetime = answer

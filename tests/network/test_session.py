@@ -13,7 +13,7 @@ import trio
 import trio.testing
 
 from novacron.errors import NetworkError
-from novacron.network.session import QUEUE_FRAMES, PeerSession, RequestHandler
+from novacron.network.session import MAX_QUEUED_FRAMES, PeerSession, RequestHandler
 from novacron.protocol.codes import GoodbyeReason, MisuseError
 from novacron.protocol.events import Closed, ConnectionLostError, Failed, SessionTimeoutError
 from novacron.protocol.messages import Ping, Request, Response, encode
@@ -152,7 +152,7 @@ async def test_a_peer_that_does_not_read_stops_being_read_and_is_given_up(
     assert outcome.reason in ("write_timeout", "limit", "idle_timeout")
     # What waits is bounded by the queue, not by what was asked for. A ping of the machine's own and
     # the last words go past the bound, one of each.
-    assert len(session._outgoing) <= QUEUE_FRAMES + 2
+    assert len(session._outgoing) <= MAX_QUEUED_FRAMES + 2
     assert taken <= 1000 + 16 + 1
 
 
@@ -176,7 +176,7 @@ async def test_pings_of_a_peer_that_does_not_read_fill_the_queue_and_no_more(
         nursery.cancel_scope.cancel()
     assert isinstance(outcome, Failed)
     assert outcome.reason == "write_timeout"
-    assert highest <= QUEUE_FRAMES + 2
+    assert highest <= MAX_QUEUED_FRAMES + 2
 
 
 async def test_requests_that_come_with_the_handshake_are_answered(
@@ -237,7 +237,7 @@ async def test_a_cancelled_request_leaves_the_session_in_order(
         for _ in range(5):
             with trio.move_on_after(0.1):
                 await first.request("slow", b"", within=60)
-        assert len(first.machine.asked) == 5
+        assert len(first.protocol.outgoing_ids) == 5
         first.leave(GoodbyeReason.UNNEEDED, "")
         await first.ended.wait()
         await second.ended.wait()

@@ -27,7 +27,7 @@ from novacron.config.named_files import ON_CHANGE, OnChange
 from novacron.config.schema import Settings
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.amst.service import Amst
-from novacron.dwcp.hde.dictionary import HEADER, file_of, retrained_id, shipped_paths
+from novacron.dwcp.hde.dictionary import HEADER, retrained_id, serialize_dictionary, shipped_paths
 from novacron.log import early
 from novacron.node.composition import component_classes, engine_options, resolve
 from novacron.node.reload import Outcome, reload
@@ -60,10 +60,10 @@ class Node:
             self.parts[name]._identity = IdentityStandIn()
         self.known_good = loaded.as_dict()
 
-    def describe_configuration(self, digest: str, configuration: dict[str, Any]) -> None:
+    def set_configuration(self, digest: str, configuration: dict[str, Any]) -> None:
         self.known_good = configuration
 
-    def remember_known_good(self) -> None:
+    def save_known_good(self) -> None:
         """With the method above, all that a reload needs of the boot's state."""
 
     @property
@@ -137,8 +137,8 @@ async def test_every_key_is_in_force_as_reported_alone_and_beside_a_reloadable_o
     node = Node(tmp_path, {"monitoring.alerts.enabled": False})
     caplog.set_level(logging.CRITICAL, "novacron.node")
     security = node.parts["security"]
-    monkeypatch.setattr(security.keyring, "take_over", mock.Mock())
-    monkeypatch.setattr(security.keyring, "unsettled", lambda: False)
+    monkeypatch.setattr(security.keyring, "switch_master_key", mock.Mock())
+    monkeypatch.setattr(security.keyring, "is_rotation_pending", lambda: False)
     monkeypatch.setattr(security, "record", mock.AsyncMock())
 
     async def change(*keys: Key) -> None:
@@ -229,7 +229,7 @@ async def test_a_name_that_the_next_boot_would_refuse_changes_nothing(tmp_path: 
 async def test_a_component_that_fails_half_way_returns_to_its_settings(tmp_path: Path) -> None:
     node = Node(tmp_path, {"api.rate_burst": 5})
     api = node.parts["api"]
-    with mock.patch.object(api._buckets, "adjust", side_effect=[RuntimeError("broken"), None]):
+    with mock.patch.object(api._buckets, "set_limits", side_effect=[RuntimeError("broken"), None]):
         outcome = await node.reload({"api.rate_burst": 7, "system.log_level": "debug"})
     assert outcome == Outcome(["system.log_level"], [], ["api"], None, {"api.rate_burst": "broken"})
     assert api._settings.rate_burst == node.running.value("api.rate_burst") == 5
@@ -252,11 +252,11 @@ async def test_a_limit_reaches_the_fallback_and_a_restoration_under_way(
         service._engine = engine
 
     monkeypatch.setattr(Amst, "open_engine", open_engine)
-    monkeypatch.setattr(dwcp, "_open", mock.AsyncMock())
+    monkeypatch.setattr(dwcp, "_open_service", mock.AsyncMock())
     async with trio.open_nursery() as nursery:
         await dwcp.initialize_fallback(nursery)
         dwcp._fallback._nursery = nursery
-        links = await dwcp._fallback._v1()
+        links = await dwcp._fallback._load_v1()
         await dwcp.initialize(nursery)
     engine.limit.assert_called_with(7)
 
@@ -336,7 +336,7 @@ async def test_a_master_key_is_in_force_only_if_it_opens_the_keyring(tmp_path: P
 
         await trio.to_thread.run_sync(security.keyring.rotate_master, f"file:{file}")
         assert await node.reload() == Outcome([key], [], [])
-        assert not security.keyring.unsettled()
+        assert not security.keyring.is_rotation_pending()
 
         file.unlink()
         write_private(file, b"B" * 42 + b"A=\n")
@@ -377,15 +377,15 @@ async def test_a_changed_dictionary_needs_a_restart_and_no_restoration_reads_it(
     tmp_path: Path,
 ) -> None:
     file, content = tmp_path / "own.zdict", next(shipped_paths()).read_bytes()[HEADER.size :]
-    file.write_bytes(file_of(retrained_id(content), content))
+    file.write_bytes(serialize_dictionary(retrained_id(content), content))
     node = Node(tmp_path, {"dwcp.hde.dictionary": str(file)})
     dwcp = node.parts["dwcp"]
-    dwcp._service()._codec.load()
+    dwcp._create_service()._codec.load()
     assert await node.reload() == Outcome([], [], [])
 
     other = content[:-1] + bytes([content[-1] ^ 1])
-    file.write_bytes(file_of(retrained_id(other), other))
+    file.write_bytes(serialize_dictionary(retrained_id(other), other))
     assert (await node.reload()).refused == ["dwcp.hde.dictionary"]
-    restored = dwcp._service()._codec
+    restored = dwcp._create_service()._codec
     restored.load()
     assert [one.content for one in restored.dictionaries if one.retrained] == [content]

@@ -1,6 +1,6 @@
 import pytest
 
-from tests.orchestration.hosts import Host
+from tests.orchestration.qemu_host import Host
 from tests.orchestration.twins import Switchboard
 
 

@@ -13,10 +13,10 @@ from pathlib import Path
 import trio
 
 from novacron.database.host_records import HostRecords
-from novacron.orchestration.tasks.record import TaskArguments
+from novacron.tasks.record import TaskArguments
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage import trash
-from tests.orchestration.hosts import Host, until
+from tests.orchestration.qemu_host import Host, until
 
 
 def _die():
@@ -57,7 +57,7 @@ async def _main(root: str, kind: str, arguments: str, moment: str) -> None:
         held = given.get("id") or given["holder"]
         if "id" in given:
             await until(lambda: held in parts.power.guests)
-            await parts.power.guests[held].reached(60)
+            await parts.power.guests[held].wait_connected(60)
         _arm(moment)
         stored = type(
             "Stored", (TaskArguments,), {"KIND": kind, "model_config": {"extra": "allow"}}
@@ -65,7 +65,7 @@ async def _main(root: str, kind: str, arguments: str, moment: str) -> None:
         # As the trash does: the clean-up of a restored VM must wait until that VM is on record.
         holds = [held, given["new_id"]] if "new_id" in given else [held]
         task = await parts.tasks.enqueue(stored(**given), "web", holds=holds, resumes=True)
-        print(await parts.tasks.ended(task.id))
+        print(await parts.tasks.wait_ended(task.id))
 
 
 if __name__ == "__main__":

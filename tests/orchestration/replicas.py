@@ -7,12 +7,12 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.orchestration.hosts import state, until
+from tests.orchestration.qemu_host import state, until
 
 
 async def write(parts, command, disk="root"):
     """A *command* of qemu-io, through the guest's device."""
-    guest = parts.power.guests[parts.inventory.machine("db").id]
+    guest = parts.power.guests[parts.inventory.find_vm("db").id]
     for one in (command, "flush"):
         line = f'qemu-io -d device-{disk}/virtio-backend "{one}"'
         assert not await guest.execute("human-monitor-command", {"command-line": line}, within=60)
@@ -27,7 +27,7 @@ def content(path):
 
 async def hurry(parts):
     """Have the next round begin now, as after a task."""
-    await parts.swarm.replication.give_way(parts.inventory.machine("db").id)
+    await parts.swarm.replication.pause_for_task(parts.inventory.find_vm("db").id)
 
 
 async def next_round(parts):

@@ -12,7 +12,7 @@ from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.requests import RecoverVm
-from tests.orchestration.hosts import Host, ended, until
+from tests.orchestration.qemu_host import Host, ended, until
 from tests.orchestration.twins import Switchboard
 
 
@@ -42,12 +42,12 @@ class Member:
         self.has_quorum = True
         self.host = Host(root)
         self.host.peers = cluster.board.node(name)
-        self.host.peers.sees = lambda: dict.fromkeys(cluster.up - {name}, 0.001)
+        self.host.peers.round_trips = lambda: dict.fromkeys(cluster.up - {name}, 0.001)
         self.host.vm |= {"pools": {"team": str(cluster.pool)}, "shared_pools": ("team",)}
         self.service = SimpleNamespace(
             store=StateClient(name, lambda: [cluster.state] if self.has_quorum else []),
             outside=cluster.failover,
-            mode=SimpleNamespace(chosen=True, why_gossip="there are no voters"),
+            mode=SimpleNamespace(forced=True, gossip_reason="there are no voters"),
             in_cluster=trio.Event(),
             network=SimpleNamespace(
                 members=SimpleNamespace(
@@ -79,18 +79,18 @@ class Member:
         if power_off:
             self.host.end()
 
-    async def knows(self, vm, condition=lambda record: True):
+    async def is_indexed(self, vm, condition=lambda record: True):
         """The record of *vm*, once this node has one that meets *condition*."""
         view = self.catalog.view
         await until(lambda: vm.id in view() and condition(view()[vm.id]), "the VM's record")
         return view()[vm.id]
 
     async def stranded(self):
-        listed = await self.failover.stranded.list(await self.parts.swarm.neighbours.look())
+        listed = await self.failover.stranded.list(await self.parts.swarm.neighbours.query_all())
         return {vm["name"]: vm for vm in listed}
 
     async def recover(self, name, **more):
-        id = await self.failover.stranded.identify(name)
+        id = await self.failover.stranded.resolve_id(name)
         task = await self.failover.recovery.submit(id, RecoverVm(name=name, **more), "test")
         return await ended(self.parts, task)
 

@@ -8,7 +8,7 @@ from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.store import DatabaseFullError
 from novacron.orchestration.component import Orchestration
-from tests.orchestration.hosts import until
+from tests.orchestration.qemu_host import until
 
 
 class View:
@@ -45,13 +45,13 @@ async def test_a_node_whose_disk_is_full_waits_for_space_to_read_its_machines(sm
         await component.initialize(nursery)
         await component.announce()
         with pytest.raises(DatabaseFullError) as caught:
-            await component.opened()
+            await component.wait_open()
         health = await component.health_check(HealthDepth.SHALLOW)
         assert health.state is HealthState.DEGRADED
         assert caught.value.why in health.message
         filling.unlink()
         await until(lambda: component.overview() is not None)
-        assert component.machines.list() == []
+        assert component.vms.list() == []
         assert (await component.health_check(HealthDepth.SHALLOW)).state is HealthState.HEALTHY
         nursery.cancel_scope.cancel()
     await component.shutdown()

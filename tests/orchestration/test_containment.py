@@ -12,7 +12,7 @@ from novacron.database.host_records import Put
 from novacron.orchestration.containment import keep_running
 from novacron.orchestration.migration.receipts import Receipts
 from novacron.vm.errors import VmConflictError, VmUnavailableError
-from tests.orchestration.hosts import create, state, until
+from tests.orchestration.qemu_host import create, state, until
 
 
 async def test_a_loop_that_raises_is_run_again(autojump_clock, caplog):
@@ -70,7 +70,7 @@ async def test_unreadable_records_are_kept_and_reported(host):
         await create(parts, "web", start=False)
         await parts.records.apply(*(Put(kind, "1f", None, body) for kind, body in damaged.items()))
     async with host.running() as parts:
-        assert [vm["name"] for vm in parts.machines.list()] == ["web"]
+        assert [vm["name"] for vm in parts.vms.list()] == ["web"]
         unreadable = [*parts.inventory.unreadable, *parts.tasks.unreadable]
         assert [record.subject for record in unreadable] == ["VM", "image", "task"]
         assert "VM db" in unreadable[0].notice
@@ -104,6 +104,6 @@ async def test_no_kind_of_unreadable_record_ends_the_node_or_lifts_a_restriction
         receipts = Receipts(parts.records)
         await receipts.prune()
         assert await receipts.has(vm.id)
-        assert len(await parts.learner.lives()) == 2
+        assert len(await parts.predictor.lifetimes()) == 2
         with trio.move_on_after(0.1):
             await parts.trash.run()

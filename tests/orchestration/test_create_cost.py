@@ -13,9 +13,9 @@ from novacron.orchestration.failover import engine, service
 from novacron.orchestration.hosts import neighbours, reports
 from novacron.orchestration.hosts.names import VM_NAMES
 from tests.cluster.state.nodes import state_nodes
-from tests.orchestration.hosts import Host, until
-from tests.orchestration.test_names import put
-from tests.orchestration.test_scheduler import made
+from tests.orchestration.catalog.test_names import put
+from tests.orchestration.qemu_host import Host, until
+from tests.orchestration.scheduler.test_scheduler import made
 from tests.orchestration.twins import Switchboard
 
 VMS_PER_NODE = 80
@@ -47,14 +47,14 @@ async def lines_of_a_create(here, other, name):
         return count if any(part in frame.f_code.co_filename for part in COUNTED) else None
 
     def is_known():
-        [one] = other.swarm.neighbours.known()
-        return (one.machines.get(id) or {}).get("state") == "stopped" and id in catalog
+        [one] = other.swarm.neighbours.cached()
+        return (one.vms.get(id) or {}).get("state") == "stopped" and id in catalog
 
     catalog, tracer = other.swarm.catalog.view(), sys.gettrace()
     sys.settrace(enter)
     try:
         id = (await made(here, name, start=False))["vm"]["id"]
-        await trio.sleep(2 * reports.GATHER)
+        await trio.sleep(2 * reports.DEBOUNCE_SECONDS)
         while not is_known():
             await trio.sleep(1)
     finally:
@@ -65,9 +65,9 @@ async def lines_of_a_create(here, other, name):
 @pytest.mark.slow
 async def test_no_line_runs_once_for_each_vm(tmp_path, new_data_directory, monkeypatch):
     # What runs by the clock is no cost of a create.
-    monkeypatch.setattr(engine, "TEND_ALL_SECONDS", 3600)
-    monkeypatch.setattr(reports, "EVERY", 3600)
-    monkeypatch.setattr(service, "why_not", lambda _: "")
+    monkeypatch.setattr(engine, "RECONCILE_SECONDS", 3600)
+    monkeypatch.setattr(reports, "POLL_INTERVAL_SECONDS", 3600)
+    monkeypatch.setattr(service, "why_no_failover", lambda _: "")
     board = Switchboard()
     async with state_nodes(tmp_path, 2, voters=1) as nodes, AsyncExitStack() as stack:
         both = []
@@ -84,7 +84,7 @@ async def test_no_line_runs_once_for_each_vm(tmp_path, new_data_directory, monke
             nursery.start_soon(parts.swarm.share_names)
             nursery.start_soon(parts.swarm.cluster_images.run, state_of(node))
         await other.admission.cordon("")
-        await until(lambda: here.fence.engine and here.fence.engine.holds(), "a lease")
+        await until(lambda: here.fence.engine and here.fence.engine.has_lease(), "a lease")
         await made(here, "first", start=False)
         empty = await lines_of_a_create(here, other, "in-empty")
 
@@ -96,6 +96,6 @@ async def test_no_line_runs_once_for_each_vm(tmp_path, new_data_directory, monke
         # The least of two: on a busy machine the heartbeats of one create may add up to as much.
         full = await lines_of_a_create(here, other, "in-full")
         full &= await lines_of_a_create(here, other, "in-full-2")
-    assert len(here.inventory.machines) == VMS_PER_NODE + 5
+    assert len(here.inventory.vms) == VMS_PER_NODE + 5
     assert any(file == neighbours.__file__ for file, _ in full)
     assert {line: more for line, more in (full - empty).items() if more >= VMS_PER_NODE * 0.8} == {}

@@ -5,8 +5,13 @@ import os
 import pytest
 import trio
 
-from novacron.orchestration.peer_messages import MOST, MessageInvalidError, decode, encode
-from novacron.orchestration.peers import NodePeers, UnknownRequestError, short_window
+from novacron.orchestration.peer_messages import (
+    MAX_MESSAGE_BYTES,
+    MessageInvalidError,
+    decode,
+    encode,
+)
+from novacron.orchestration.peers import NodePeers, UnknownRequestError, memory_window_bytes
 from novacron.vm.errors import VmConflictError
 from tests.network.authority import Authority, Certificates, node_id
 from tests.network.conftest import Node
@@ -29,27 +34,33 @@ async def test_an_answer_that_is_longer_than_a_frame_comes_whole(tmp_path):
     async with trio.open_nursery() as nursery:
         await first.start(nursery)
         await second.start(nursery)
-        NodePeers(first.network, None).answer("host.read", answer)
+        NodePeers(first.network, None).register_handler("host.read", answer)
         peers = NodePeers(second.network, None)
         await second.network.reach(first.address)
         for length in (10, 400_000, 30_000):
-            said = await peers.ask(first.id, "host.read", {"length": length})
+            said = await peers.request(first.id, "host.read", {"length": length})
             assert said == {"text": long[:length]}
-        assert peers._fragments._held == {}
-        assert peers.sees().keys() == {first.id}
+        assert peers._fragments._pending == {}
+        assert peers.round_trips().keys() == {first.id}
         with pytest.raises(VmConflictError, match="nothing is asked for"):
-            await peers.ask(first.id, "host.read", {})
+            await peers.request(first.id, "host.read", {})
         with pytest.raises(UnknownRequestError):
-            await peers.ask(first.id, "vm.room", {})
+            await peers.request(first.id, "vm.room", {})
         nursery.cancel_scope.cancel()
 
 
 def test_what_is_no_message_or_would_fill_the_memory_is_refused():
     assert decode(encode({"a": "b" * 5000})) == {"a": "b" * 5000}
-    for bad in (b"", b"x", b"{", encode({"a": "b" * 5000})[:-9], encode("b" * (MOST + 1))):
+    for bad in (
+        b"",
+        b"x",
+        b"{",
+        encode({"a": "b" * 5000})[:-9],
+        encode("b" * (MAX_MESSAGE_BYTES + 1)),
+    ):
         with pytest.raises(MessageInvalidError):
             decode(bad)
 
 
 def test_the_window_of_memory_grows_with_the_way():
-    assert [short_window(way) >> 20 for way in (0.0002, 0.005, 0.2, None)] == [4, 12, 32, 32]
+    assert [memory_window_bytes(way) >> 20 for way in (0.0002, 0.005, 0.2, None)] == [4, 12, 32, 32]

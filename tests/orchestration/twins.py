@@ -9,7 +9,7 @@ import socket
 import trio
 
 from novacron.errors import NetworkError, NovaCronError
-from novacron.orchestration.peers import Node, UnknownRequestError, answered, raised
+from novacron.orchestration.peers import Node, UnknownRequestError, call_handler, unwrap_response
 
 
 class Switchboard:
@@ -62,19 +62,19 @@ class Line:
     def all(self):
         return [Node(name, name) for name in self.board.nodes if name != self.name]
 
-    def sees(self):
+    def round_trips(self):
         return {one.id: 0.001 for one in self.all()}
 
-    async def ask(self, node, method, body, *, within=90.0):
+    async def request(self, node, method, body, *, within=90.0):
         other = self._other(node)
         self.board.look(method, "request")
         if method not in other.methods:
             raise UnknownRequestError("the other node takes no virtual machines", why="it is older")
-        said = await answered(other.methods[method], self.name, json.loads(json.dumps(body)))
+        said = await call_handler(other.methods[method], self.name, json.loads(json.dumps(body)))
         self.board.look(method, "answer")
-        return raised(json.loads(json.dumps(said)))
+        return unwrap_response(json.loads(json.dumps(said)))
 
-    def answer(self, method, handler):
+    def register_handler(self, method, handler):
         self.methods[method] = handler
 
     pba = None

@@ -10,7 +10,7 @@ def filled(hosts, machines, **options):
     fleet = Fleet(hosts, **options)
     placed = [Placed(one, index) for one, index in machines]
     for one in placed:
-        fleet.put(*one)
+        fleet.add_vm(*one)
     return fleet, placed
 
 

@@ -41,7 +41,7 @@ def test_machines_are_spread_where_hosts_are_not_to_be_filled():
     for number in range(6):
         machine = need(f"vm-{number}")
         places.append(fleet.choose(machine))
-        fleet.put(machine, places[-1])
+        fleet.add_vm(machine, places[-1])
     assert places == [0, 1, 2, 0, 1, 2]
 
 
@@ -101,13 +101,13 @@ def test_a_host_without_enough_of_its_network_is_excluded():
 
 
 def test_a_machine_keeps_away_from_another_one():
-    web = host("a", machines={"web": frozenset()})
+    web = host("a", vms={"web": frozenset()})
     assert chosen([web, host("b")], need(away={"web"})) == ("b", ONLY)
     assert why_not(web, need(away={"web"})) == "web is there, and db keeps away from it"
 
 
 def test_a_machine_that_keeps_away_is_left_alone():
-    web = host("a", machines={"web": frozenset({"db"})})
+    web = host("a", vms={"web": frozenset({"db"})})
     assert chosen([web, host("b")], need()) == ("b", ONLY)
     assert why_not(web, need()) == "web is there, and keeps away from db"
 
@@ -116,15 +116,15 @@ def test_two_that_keep_away_from_a_third_leave_one_after_the_other():
     fleet = Fleet([host("a")])
     first, second = need("x", away={"db"}), need("y", away={"db"})
     for one in (first, second):
-        fleet.put(one, 0)
-    fleet.take(first, 0)
+        fleet.add_vm(one, 0)
+    fleet.remove_vm(first, 0)
     assert fleet.choose(need("db")) is None
-    fleet.take(second, 0)
+    fleet.remove_vm(second, 0)
     assert fleet.choose(need("db")) == 0
 
 
 def test_a_machine_goes_to_the_one_that_it_works_with():
-    hosts = [host("a"), host("b", machines={"web": frozenset()})]
+    hosts = [host("a"), host("b", vms={"web": frozenset()})]
     assert chosen(hosts, need(near={"web"})) == ("b", "distance")
 
 
@@ -133,20 +133,20 @@ def test_where_there_is_no_room_beside_it_the_nearest_host_is_taken():
     hosts = [
         host("a", links=far),
         host("b", links=near),
-        host("c", memory=1, machines={"web": frozenset()}),
+        host("c", memory=1, vms={"web": frozenset()}),
         host("d"),
     ]
     assert chosen(hosts, need(memory=2, near={"web"})) == ("b", "distance")
 
 
 def test_a_fast_network_is_worth_a_longer_way():
-    web = host("a", memory=1, machines={"web": frozenset()}, links={"id-b": 0.001, "id-c": 0.003})
+    web = host("a", memory=1, vms={"web": frozenset()}, links={"id-b": 0.001, "id-c": 0.003})
     slow, fast = host("b", link_bps=1e9), host("c", link_bps=1e10)
     assert chosen([web, slow, fast], need(memory=2, near={"web"})) == ("c", "distance")
 
 
 def test_where_it_does_not_matter_for_now_machines_are_not_apart():
-    web = host("a", machines={"web": frozenset({"db"})})
+    web = host("a", vms={"web": frozenset({"db"})})
     assert chosen([web], need(away={"web"}, apart=False)) == ("a", ONLY)
 
 
@@ -158,9 +158,9 @@ def test_of_equal_hosts_the_one_with_the_image_is_taken():
 def test_what_came_and_went_leaves_a_host_as_it_was():
     fleet = Fleet([host("a", memory=2)])
     machine = need(memory=2, away={"web"})
-    fleet.put(machine, 0)
+    fleet.add_vm(machine, 0)
     assert fleet.choose(need("other", memory=1)) is None
-    fleet.take(machine, 0)
+    fleet.remove_vm(machine, 0)
     assert fleet.choose(need("web", memory=2)) == 0
 
 
@@ -172,7 +172,7 @@ _HOSTS = some.lists(
             16,
             promised=(used, memory),
             data=data,
-            machines={"web": frozenset(apart)},
+            vms={"web": frozenset(apart)},
             links={"id-h": 0.1},
         ),
         some.integers(1, 16),

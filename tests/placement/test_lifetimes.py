@@ -5,7 +5,7 @@ import pytest
 
 from novacron.placement.core import Fleet
 from novacron.placement.hosts import CPUS, MEMORY, Host, Need
-from novacron.placement.lifetimes import KINDS, Curves, Lives, Outlook, kind_of
+from novacron.placement.lifetimes import KIND_COUNT, Curves, Lives, Outlook, kind_of
 
 HOUR = 3600.0
 MIXED = Curves.fit(Lives.of([(0, 200, True), (0, 1e7, False), (1, 200, True)] * 500))
@@ -27,7 +27,7 @@ def test_kind_and_age_both_count_and_an_unseen_kind_is_like_all():
 
 
 def test_any_size_and_any_clock_has_a_curve():
-    assert (kind_of(0, 0, 0), kind_of(4096, 2**60, 10**6)) == (0, KINDS - 1)
+    assert (kind_of(0, 0, 0), kind_of(4096, 2**60, 10**6)) == (0, KIND_COUNT - 1)
     assert all(0 < chance(MIXED, 0, age, HOUR) <= 1 for age in (-HOUR, 1e12))
 
 

@@ -7,7 +7,7 @@ import pytest
 from novacron.protocol.codes import ErrorCode, GoodbyeReason
 from novacron.protocol.frames import HEADER_BYTES, MAX_DEPTH, MAX_ITEMS, MAX_TEXT_BYTES
 from novacron.protocol.messages import MESSAGES
-from novacron.protocol.session import HANDSHAKE_MAX_PAYLOAD, MAX_PINGS_PER_SECOND
+from novacron.protocol.session import MAX_HANDSHAKE_BYTES, MAX_PINGS_PER_SECOND
 from tests.protocol.diagram import state_diagram
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "peer-protocol.md"
@@ -27,7 +27,7 @@ def test_the_diagram_of_the_page_is_the_one_of_the_tables() -> None:
         f"at most {MAX_DEPTH} levels",
         f"at most {MAX_ITEMS} values",
         f"{MAX_TEXT_BYTES} bytes",
-        f"{HANDSHAKE_MAX_PAYLOAD} bytes",
+        f"{MAX_HANDSHAKE_BYTES} bytes",
         f"{MAX_PINGS_PER_SECOND} pings a second",
     ],
 )

@@ -70,7 +70,7 @@ def test_frames_come_out_as_they_went_in_however_the_bytes_were_cut(
         while frame := decoder.next_frame():
             found.append((frame.type, frame.payload))
     assert found == frames
-    assert decoder.buffered == 0
+    assert decoder.buffered_bytes == 0
 
 
 @settings(max_examples=examples(1000))
@@ -111,7 +111,7 @@ def test_no_more_than_a_frame_and_a_read_is_ever_held() -> None:
     highest = 0
     for start in range(0, len(data), 300):
         decoder.feed(data[start : start + 300])
-        highest = max(highest, decoder.buffered)
+        highest = max(highest, decoder.buffered_bytes)
         while decoder.next_frame():
             pass
     assert highest <= HEADER_BYTES + 1000 + 300

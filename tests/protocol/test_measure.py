@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.protocol.measure import (
-    LOSS_WINDOW,
-    MAX_TIMEOUT,
-    MIN_TIMEOUT,
+    LOSS_WINDOW_PINGS,
+    MAX_RTO_SECONDS,
+    MIN_RTO_SECONDS,
     Jitter,
     Link,
     RoundTrip,
@@ -38,7 +38,7 @@ def test_the_round_trip_stays_within_its_samples_and_its_time_out_within_its_bou
         trip.sample(sample)
     assert trip.smoothed is not None
     assert min(samples) * 0.999999 <= trip.smoothed <= max(samples) * 1.000001
-    assert MIN_TIMEOUT <= trip.timeout <= MAX_TIMEOUT
+    assert MIN_RTO_SECONDS <= trip.timeout <= MAX_RTO_SECONDS
 
 
 def test_jitter_follows_rfc_3550_by_hand() -> None:
@@ -59,22 +59,22 @@ def test_a_steady_link_has_no_jitter(seconds: float, count: int) -> None:
     assert jitter.value == 0
 
 
-@given(st.lists(st.booleans(), min_size=1, max_size=LOSS_WINDOW * 2))
+@given(st.lists(st.booleans(), min_size=1, max_size=LOSS_WINDOW_PINGS * 2))
 def test_loss_is_the_unanswered_part_of_the_window(answered: list[bool]) -> None:
     link = Link()
     for sequence, answer in enumerate(answered):
         link.ping_sent(sequence, float(sequence))
         if answer:
             assert link.pong_received(sequence, sequence + 0.25) == 0.25
-    window = answered[-LOSS_WINDOW:]
-    assert link.loss(len(answered) + MAX_TIMEOUT) == window.count(False) / len(window)
+    window = answered[-LOSS_WINDOW_PINGS:]
+    assert link.loss(len(answered) + MAX_RTO_SECONDS) == window.count(False) / len(window)
 
 
 def test_a_ping_is_not_lost_before_its_time_out() -> None:
     link = Link()
     link.ping_sent(0, 10.0)
-    assert link.loss(10.0 + MIN_TIMEOUT) is None
-    assert link.loss(10.1 + MIN_TIMEOUT) == 1.0
+    assert link.loss(10.0 + MIN_RTO_SECONDS) is None
+    assert link.loss(10.1 + MIN_RTO_SECONDS) == 1.0
     assert link.pong_received(0, 12.0) == 2.0
     assert link.loss(12.0) == 0.0
 
@@ -100,6 +100,6 @@ def test_the_sequence_may_wrap() -> None:
 
 def test_the_clock_offset_is_taken_at_half_way() -> None:
     link = Link()
-    link.clock_seen(1_000_000_000, 4_500_000_000, 2_000_000_000)
+    link.update_clock_offset(1_000_000_000, 4_500_000_000, 2_000_000_000)
     assert link.statistics(0.0).clock_offset == pytest.approx(3.0)
     assert link.statistics(0.0).round_trip is None

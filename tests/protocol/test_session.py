@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.protocol import messages as m
-from novacron.protocol.codes import ErrorCode, MisuseError, feature_list
+from novacron.protocol.codes import ErrorCode, MisuseError, format_features
 from novacron.protocol.events import (
     Closed,
     Established,
@@ -15,9 +15,9 @@ from novacron.protocol.events import (
 )
 from novacron.protocol.messages import encode
 from novacron.protocol.session import (
-    MAX_EXTRA_PINGS,
+    MAX_BURST_PINGS,
     MAX_PINGS_PER_SECOND,
-    MIN_PING_INTERVAL,
+    MIN_PING_INTERVAL_SECONDS,
     SessionMachine,
 )
 from novacron.protocol.states import ENDED, RECEIVE, SEND, Role, State
@@ -95,8 +95,8 @@ def test_features_agreed_on_are_those_both_know_and_hold_all_that_either_require
 
 
 def test_features_are_listed_by_name_where_there_is_one() -> None:
-    assert feature_list(0b101) == "requests, bit 2"
-    assert feature_list(0) == "none"
+    assert format_features(0b101) == "requests, bit 2"
+    assert format_features(0) == "none"
 
 
 @pytest.mark.parametrize("role", list(Role))
@@ -202,34 +202,34 @@ def ping_times(machine: SessionMachine, until: float) -> list[float]:
 def test_pings_can_be_hastened_for_a_while_and_then_go_on_as_before() -> None:
     machine, _ = pair(ping_interval=5.0, idle_timeout=1000.0)
     assert ping_times(machine, 6.0) == [0.0, 5.0]
-    machine.hasten_pings(3, 0.2, 7.0)
+    machine.schedule_ping_burst(3, 0.2, 7.0)
     assert ping_times(machine, 18.0) == [7.0, 7.2, 7.4, 12.4, 17.4]
 
 
 def test_hastening_twice_does_not_add_up_and_keeps_the_distance() -> None:
     machine, _ = pair(ping_interval=5.0, idle_timeout=1000.0)
     ping_times(machine, 0.0)
-    machine.hasten_pings(3, 0.2, 0.1)  # 0.1 s after the last one
-    machine.hasten_pings(2, 0.2, 0.1)
+    machine.schedule_ping_burst(3, 0.2, 0.1)  # 0.1 s after the last one
+    machine.schedule_ping_burst(2, 0.2, 0.1)
     assert ping_times(machine, 5.0) == [0.2, 0.4, 0.6]
 
 
 def test_hastened_pings_are_bounded_in_number_and_in_pace() -> None:
     machine, _ = pair(ping_interval=5.0, idle_timeout=1000.0)
     ping_times(machine, 0.0)
-    machine.hasten_pings(10**6, 0.0, 1.0)
+    machine.schedule_ping_burst(10**6, 0.0, 1.0)
     found = ping_times(machine, 5.0)
-    assert len(found) == MAX_EXTRA_PINGS
-    assert found[-1] == 1.0 + round((MAX_EXTRA_PINGS - 1) * MIN_PING_INTERVAL, 3)
+    assert len(found) == MAX_BURST_PINGS
+    assert found[-1] == 1.0 + round((MAX_BURST_PINGS - 1) * MIN_PING_INTERVAL_SECONDS, 3)
 
 
 def test_a_session_that_is_not_open_hastens_nothing() -> None:
     machine = make(Role.INITIATOR)
-    machine.hasten_pings(5, 0.1, 0.0)
+    machine.schedule_ping_burst(5, 0.1, 0.0)
     machine, _ = pair()
     machine.send(m.Goodbye(1, ""))
     before = machine.next_deadline()
-    machine.hasten_pings(5, 0.1, 0.0)
+    machine.schedule_ping_burst(5, 0.1, 0.0)
     assert machine.next_deadline() == before
 
 
@@ -245,7 +245,7 @@ def test_requests_and_responses_meet_by_id() -> None:
     assert acceptor.receive(data, 0.0) == [first, second]
     answer = m.Response(1, 0, "", b"!")
     assert initiator.receive(acceptor.send(answer), 0.0) == [answer]
-    assert (initiator.asked, acceptor.owed) == ({0}, {0})
+    assert (initiator.outgoing_ids, acceptor.incoming_ids) == ({0}, {0})
 
 
 def test_no_more_requests_than_the_peer_takes() -> None:
@@ -270,7 +270,7 @@ def test_what_does_not_fit_the_state_is_a_violation(message: m.Message) -> None:
 
 def test_requests_need_the_feature() -> None:
     initiator, acceptor = pair(optional=0)
-    assert not initiator.takes_requests
+    assert not initiator.supports_requests
     with pytest.raises(MisuseError):
         initiator.send(m.Request(0, "x", b""))
     assert failure(acceptor.receive(encode(m.Request(0, "x", b"")), 0.0)).reason == "state"
@@ -282,7 +282,7 @@ def test_a_response_needs_a_request_and_a_frame_the_peers_limit() -> None:
         initiator.send(m.Response(0, 0, "", b""))
     with pytest.raises(MisuseError, match="cannot send a frame"):
         initiator.send(m.Request(0, "x", bytes(2000)))
-    assert not initiator.asked
+    assert not initiator.outgoing_ids
 
 
 # --- the end ----------------------------------------------------------------------------------
@@ -295,10 +295,10 @@ def test_goodbyes_end_a_session_once_everything_is_answered() -> None:
     assert acceptor.state is State.LEFT
     assert initiator.receive(acceptor.send(m.Goodbye(3, "")), 0.0) == [m.Goodbye(3, "")]
     assert [initiator.state, acceptor.state] == [State.FINISHING, State.FINISHING]
-    assert acceptor.settle() == []
+    assert acceptor.close_if_drained() == []
     answer = m.Response(0, 0, "", b"done")
     data = acceptor.send(answer)
-    assert acceptor.settle() == [Closed()]
+    assert acceptor.close_if_drained() == [Closed()]
     assert initiator.receive(data, 0.0) == [answer, Closed()]
     assert initiator.receive_eof() == acceptor.receive_eof() == []
     assert initiator.next_deadline() == float("inf")
@@ -314,7 +314,7 @@ def test_goodbyes_that_cross_end_it_too() -> None:
     assert not [e for e in acceptor.receive(to_acceptor, 0.0) if isinstance(e, Closed)]
     assert isinstance(initiator.receive(to_initiator, 0.0)[0], m.Request)
     data = initiator.send(m.Response(0, 0, "", b""))
-    assert initiator.settle() == [Closed()]
+    assert initiator.close_if_drained() == [Closed()]
     assert isinstance(acceptor.receive(data, 0.0)[-1], Closed)
 
 

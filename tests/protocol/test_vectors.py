@@ -11,7 +11,7 @@ import pytest
 from novacron.protocol.events import Closed, Failed, Transmit
 from novacron.protocol.frames import FrameDecoder
 from novacron.protocol.messages import MESSAGES, Goodbye, Message, Request, Response, decode, encode
-from novacron.protocol.session import HANDSHAKE_MAX_PAYLOAD, LocalParty, SessionMachine
+from novacron.protocol.session import MAX_HANDSHAKE_BYTES, LocalParty, SessionMachine
 from novacron.protocol.states import Role, State
 from tests.protocol.strategies import violation_of
 
@@ -35,7 +35,7 @@ def build(case: dict[str, Any]) -> Message:
 
 
 def read(data: bytes) -> Message:
-    decoder = FrameDecoder(HANDSHAKE_MAX_PAYLOAD)
+    decoder = FrameDecoder(MAX_HANDSHAKE_BYTES)
     decoder.feed(data)
     frame = decoder.next_frame()
     assert frame is not None
@@ -91,7 +91,7 @@ def test_the_session_vector_is_what_two_machines_say() -> None:
     hear("acceptor", initiator.send(Goodbye(1, "the node stops")))
     hear("initiator", acceptor.send(Goodbye(3, "")))
     last = acceptor.send(Response(0, 0, "", b"hi"))
-    assert acceptor.settle() == [Closed()]
+    assert acceptor.close_if_drained() == [Closed()]
     assert hear("initiator", last)[-1] == Closed()
     assert [initiator.state, acceptor.state] == [State.CLOSED, State.CLOSED]
 

@@ -22,7 +22,7 @@ def write_version_1(root: Path) -> None:
         return
     now = Keyring(directory)
     now.open(create=False)
-    keys = [key.rewrapped(now._opened(), master).document() for key in now._keys.values()]
+    keys = [key.rewrap(now._require_ring_key(), master).document() for key in now._keys.values()]
     body = {"version": 1, "active": present.active, "check": master.check, "keys": keys}
-    body["mac"] = master.authenticate(documents.canonical(body))
+    body["mac"] = master.compute_mac(documents.canonical_json(body))
     path.write_bytes(documents.encode(body))

@@ -32,7 +32,7 @@ class Bench:
 
     def options(self, *, insist: bool = False) -> ModuleOptions:
         return ModuleOptions(
-            self.module, self.pin, self.timeout, refusals=self.refusals, insist=insist
+            self.module, self.pin, self.timeout, rejected_pins_path=self.refusals, retry_pin=insist
         )
 
     def key(self, reference: str | None = None, *, insist: bool = False) -> KeyModule:

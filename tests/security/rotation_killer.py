@@ -102,7 +102,7 @@ def taken_over(root: Path, other: str) -> tuple[Callable[[], None], list[str], l
 
     def work() -> None:
         node = opened(root, "file:")
-        node.take_over(other, options())
+        node.switch_master_key(other, options())
 
     return work, [other], [other]
 
@@ -142,8 +142,8 @@ def main(scenario: str, base: Path, other: str, every: int) -> int:
             break
         # What was cut can be done again; of going over, the next boot does what is left.
         if scenario == "taken_over":
-            opened(root, other).settle()
-            assert not opened(root, other).unsettled()
+            opened(root, other).finish_rotation()
+            assert not opened(root, other).is_rotation_pending()
         else:
             work()
         check(root, whole, sealed, running)

@@ -19,13 +19,13 @@ def test_a_clock_that_goes_back_is_measured_against_the_newest_time_of_any_boot(
     time = 1000.0
     record = ClockRecord(directory, now=lambda: time)
     assert record.load() is None
-    assert record.behind() < 0
+    assert record.seconds_behind() < 0
     record.advance()
     time = 400.0
     record.advance()
     later = ClockRecord(directory, now=lambda: 900.0)
     assert later.load() is None
-    assert later.behind() == pytest.approx(100.0)
+    assert later.seconds_behind() == pytest.approx(100.0)
 
 
 @pytest.mark.parametrize("damage", [b"", b"\0" * 80, b"{}", b"nonsense"])

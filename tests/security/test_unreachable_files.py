@@ -51,7 +51,7 @@ def test_a_list_of_revoked_certificates_is_reported_and_not_forgotten(tmp_path: 
 
 
 async def test_the_upkeep_goes_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "FILES_INTERVAL", 0.01)
+    monkeypatch.setattr(module, "FILE_POLL_INTERVAL_SECONDS", 0.01)
     security, _ = make_security(tmp_path)
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:

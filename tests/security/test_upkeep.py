@@ -19,7 +19,11 @@ from novacron.data_directory import DataDirectory
 from novacron.security import Security
 from novacron.security.audit.log import AuditLog
 from novacron.security.clock import ClockRecord
-from novacron.security.component import FILES_INTERVAL, STEP_REPORT_SECONDS, UPKEEP_INTERVAL
+from novacron.security.component import (
+    FILE_POLL_INTERVAL_SECONDS,
+    MAINTENANCE_INTERVAL_SECONDS,
+    STEP_REPORT_SECONDS,
+)
 from novacron.security.errors import ClockSetBackError, StorageFailedError
 from tests.security.stand_ins import StandInNode, make_security, verified
 
@@ -80,7 +84,7 @@ async def test_a_certificate_is_renewed_and_a_key_rotated_while_the_node_runs(
         context = security.certificates.server_context()
         wall.time += 91 * DAY
         assert await health(security) is HealthState.DEGRADED
-        mock_clock.jump(UPKEEP_INTERVAL + 1)
+        mock_clock.jump(MAINTENANCE_INTERVAL_SECONDS + 1)
         await eventually(lambda: security.certificates.material.serial != serial)
         await eventually(lambda: "certificate.renew" in actions(security))
         assert security.certificates.server_context() is context
@@ -98,9 +102,9 @@ async def test_a_certificate_that_somebody_else_renewed_is_taken_within_a_minute
         other, _ = make_security(tmp_path)
         other.keyring.open()
         other.certificates.open("0b0f6a5e-3c56-4d1c-9f0e-2f6a3f3d7c11")
-        material, _ = other.certificates.examine(force=True)
+        material, _ = other.certificates.find_renewal(force=True)
         assert material is not None
-        mock_clock.jump(FILES_INTERVAL + 1)
+        mock_clock.jump(FILE_POLL_INTERVAL_SECONDS + 1)
         await eventually(lambda: security.certificates.material.serial == material.serial)
 
 
@@ -115,11 +119,11 @@ async def test_a_failed_renewal_is_reported_once_and_tried_again(
 
     async with running(tmp_path) as (security, _):
         with monkeypatch.context() as patch:
-            patch.setattr(security.certificates, "examine", refuse)
-            await security.look_after()
-            await security.look_after()
+            patch.setattr(security.certificates, "find_renewal", refuse)
+            await security.run_maintenance()
+            await security.run_maintenance()
             assert await health(security) is HealthState.DEGRADED
-        await security.look_after()
+        await security.run_maintenance()
         assert await health(security) is HealthState.HEALTHY
     assert [r.message for r in caplog.records if r.levelno == logging.ERROR] == [
         "Cannot renew keys and certificates; it is tried again every minute."
@@ -226,11 +230,11 @@ async def test_a_certificate_that_stays_invalid_is_logged_once(
         raise ClockSetBackError("cannot use it", why=f"the clock says {wall.time}")
 
     async with running(tmp_path) as (security, _):
-        security.certificates.examine = refuse
+        security.certificates.find_renewal = refuse
         for _ in range(3):
             wall.time -= DAY
             assert await health(security) is HealthState.DEGRADED
-            await security.look_after()
+            await security.run_maintenance()
     assert len([one for one in caplog.records if one.levelno == logging.ERROR]) == 1
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.lab.netns import Lab, Namespace, run
-from novacron.cluster.fence.heart import BEATS
+from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.etcd.connection import Address
 from novacron.cluster.state.etcd.engine import EtcdEngine
@@ -66,7 +66,7 @@ class Host(Machine):
         with self.namespace.entered():
             return super().ask(path)
 
-    def machines(self) -> dict[str, Any]:
+    def vms(self) -> dict[str, Any]:
         return {vm["name"]: vm for vm in self.ask("vms")["vms"]}
 
     def succeeds(self, *arguments: str) -> bool:
@@ -79,7 +79,7 @@ class Host(Machine):
         """Return when the etcd of *voter*, or its own, has one."""
         state = DataDirectory((voter or self).data).state
         member = Member(Address(f"unix:{state}/etcd/client:1"))
-        store, key = StateClient("test", lambda: [EtcdEngine(member)]), BEATS + self.id
+        store, key = StateClient("test", lambda: [EtcdEngine(member)]), HEARTBEAT_PREFIX + self.id
         async with aclosing(member), store.watch(key, (await store.list(key)).revision) as watch:
             await watch.next()
 
@@ -158,7 +158,7 @@ class Site:
             run(["mount", "-t", "tmpfs", "-o", "size=4g,mode=700", "tmpfs", str(host.data)])
             stack.callback(run, ["umount", "--lazy", str(host.data)])
             stack.callback(host.power_off)
-        self.machines: dict[str, str] = {}
+        self.vms: dict[str, str] = {}
         """Ids by name."""
 
     def form(self) -> None:
@@ -172,7 +172,7 @@ class Site:
 
     def create(self, at: Host, name: str, *options: str) -> None:
         at.run("vm", "create", name, "--image", "counter", "--memory", "64M", *options)
-        self.machines[name] = at.json("vm", "show", name)["id"]
+        self.vms[name] = at.json("vm", "show", name)["id"]
 
     @contextmanager
     def cut(self, ways: Iterable[tuple[Host, Host]]) -> Iterator[None]:
@@ -195,11 +195,11 @@ class Site:
     def places(self) -> dict[str, Host]:
         """Where each machine has counted last."""
         latest, hosts = self.counters.latest(), {host.name: host for host in self.hosts}
-        return {name: hosts[latest[id][1]] for name, id in self.machines.items()}
+        return {name: hosts[latest[id][1]] for name, id in self.vms.items()}
 
     def has_image_lock(self, name: str) -> bool:
         """Whether QEMU has locked the overlay that the guest has written last."""
-        overlays = (self._pool / directory_of(self.machines[name])).glob("root*.qcow2")
+        overlays = (self._pool / directory_of(self.vms[name])).glob("root*.qcow2")
         try:
             return is_in_use(max(overlays, key=os.path.getmtime))
         except FileNotFoundError:  # merged meanwhile
@@ -207,7 +207,7 @@ class Site:
 
     def until_counting(self, hosts: Collection[Host], vms: Collection[str] = ()) -> None:
         """Wait until every VM, or each of *vms*, counts on one of *hosts*."""
-        ids = [self.machines[name] for name in vms or self.machines]
+        ids = [self.vms[name] for name in vms or self.vms]
         before, names = self.counters.latest(), [host.name for host in hosts]
 
         def count() -> bool:
@@ -227,9 +227,9 @@ class Site:
         """Wait until each machine is on record once, runs, and would survive its node if it is to."""
 
         def whole() -> bool:
-            found = [(name, host) for host in self.hosts for name in host.machines()]
+            found = [(name, host) for host in self.hosts for name in host.vms()]
             views = (host.ask(f"vms/{name}") for name, host in found)
-            return sorted(name for name, _ in found) == sorted(self.machines) and all(
+            return sorted(name for name, _ in found) == sorted(self.vms) and all(
                 vm["state"] == "running" and not vm.get("exposed") for vm in views
             )
 

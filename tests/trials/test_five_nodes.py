@@ -48,7 +48,7 @@ def busiest(site: Site, *, but: Host | None = None) -> Host:
 
 def test_machines_outlive_two_dead_nodes_and_a_split(site: Site) -> None:
     # A node that is slow to answer is passed over.
-    assert len(set(site.places().values())) >= len(site.machines) - 1
+    assert len(set(site.places().values())) >= len(site.vms) - 1
 
     # The first is the others' only seed, holds the authority, and mostly leads.
     dead = [site.hosts[0], busiest(site, but=site.hosts[0])]
@@ -66,12 +66,12 @@ def test_machines_outlive_two_dead_nodes_and_a_split(site: Site) -> None:
     if unheard is alone:
         unheard = busiest(site, but=alone)
     rest = site.without([alone, unheard])
-    name = next(iter(alone.machines()))
+    name = next(iter(alone.vms()))
     alone.run("vm", "edit", name, "--autostart", "always")
     with split(site, [alone]), mute(site, [unheard]):
         assert "quorum" in alone.run("vm", "edit", name, "--restart", "always", fails=1)
         site.until_counting(rest)
-        assert alone.machines()[name]["state"] == "paused"
+        assert alone.vms()[name]["state"] == "paused"
         site.create(rest[0], "late", *SURVIVES)
     site.until_whole()
     assert site.places()[name].ask(f"vms/{name}")["autostart"] == "always"
@@ -82,7 +82,7 @@ def test_without_a_majority_machines_stand_still_and_go_on_where_they_are(site: 
     before = site.places()
     left = busiest(site)
     with pause(site, site.without([left])[:3]):
-        site.until(lambda: {vm["state"] for vm in left.machines().values()} == {"paused"}, "a halt")
+        site.until(lambda: {vm["state"] for vm in left.vms().values()} == {"paused"}, "a halt")
         time.sleep(10)
     site.until_whole()
     assert site.places() == before

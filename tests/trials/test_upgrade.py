@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from novacron.cluster.authority_records import CERTIFICATES, JOIN_TOKENS, REVOCATIONS
 from novacron.cluster.collections.collection import Collection, T
 from novacron.cluster.members import MEMBERS
+from novacron.cluster.trust.authority_records import CERTIFICATES, JOIN_TOKENS, REVOCATIONS
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.hosts.names import VM_NAMES
@@ -45,7 +45,7 @@ def vms_of(site: Site) -> dict[str, dict[str, Any]]:
     return {
         f"{name}@{host.name}": host.ask(f"vms/{vm['id']}")
         for host in site.hosts
-        for name, vm in host.machines().items()
+        for name, vm in host.vms().items()
     }
 
 
@@ -119,7 +119,7 @@ def join(newcomer: Machine, through: Host, token: str, *, fails: int = 0) -> Non
 
 
 def check_vms(site: Site) -> None:
-    vms = {(host.id, name, vm["id"]) for host in site.hosts for name, vm in host.machines().items()}
+    vms = {(host.id, name, vm["id"]) for host in site.hosts for name, vm in host.vms().items()}
     wait_for_records(
         site, VMS, lambda found: {(one.node, one.vm().name, id) for id, one in found.items()}, vms
     )
@@ -211,7 +211,7 @@ def test_a_cluster_of_the_release_upgrades_under_running_vms_and_keeps_its_recor
         upgrade_without_disturbance(site, c)
 
         vms = vms_of(site)
-        assert {vm["id"] for vm in vms.values()} == {*created.values(), *site.machines.values()}
+        assert {vm["id"] for vm in vms.values()} == {*created.values(), *site.vms.values()}
         assert not any(vm.get("taken_from") for vm in vms.values())
         wait_for_records(
             site,

@@ -11,8 +11,8 @@ from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.units import MIB
 from novacron.vm.spec import Image
-from novacron.vm.storage.images import accept
-from novacron.vm.storage.incoming import receive
+from novacron.vm.storage.images.incoming import receive
+from novacron.vm.storage.images.store import accept
 from novacron.vm.storage.pools import Pools
 
 CONTENT = bytes(range(256)) * 4096

@@ -21,7 +21,7 @@ from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Disk, Image, Nic, Snapshot, Vm, new_id
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.incoming import receive
+from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.pools import Pools
 from tests.vm.disk_files import (
     chunks,
@@ -43,10 +43,10 @@ async def _machine(pools: Pools, tmp_path: Path) -> tuple[Vm, dict[str, Image]]:
     id = new_id()
     root = volumes.new_name(id, "root")
     await driver_for(pools, "local").create_from_image(root, image, 16 * MIB)
-    write(pool.place(root), 4 * MIB, 65536, 1)
+    write(pool.path_of(root), 4 * MIB, 65536, 1)
     layer = volumes.new_name(id, "root")
     await driver_for(pools, "local").create_overlay(layer, root)
-    write(pool.place(layer), 4 * MIB, 65536, 2)
+    write(pool.path_of(layer), 4 * MIB, 65536, 2)
     disk = Disk(name="root", file=layer, size_bytes=16 * MIB, slot=10, image=image.id)
     machine = Vm(
         id=id,
@@ -110,7 +110,7 @@ async def test_a_machine_comes_back_as_it_was(
     id = new_id()
     found = await _import(pools, path, id)
     root, seed, iso = found.machine.disks
-    assert pool.place(iso.file).read_bytes() == b"iso"
+    assert pool.path_of(iso.file).read_bytes() == b"iso"
     assert found.machine.instance_id == machine.id
     assert (found.machine.id, found.machine.name, found.machine.snapshots) == (id, "web", ())
     assert (str(Path(root.file).parent), root.size_bytes, root.image) == (
@@ -118,19 +118,19 @@ async def test_a_machine_comes_back_as_it_was(
         16 * MIB,
         None,
     )
-    assert content(pool.place(root.file), 0, 16 * MIB) == content(
-        pool.place(machine.disks[0].file), 0, 16 * MIB
+    assert content(pool.path_of(root.file), 0, 16 * MIB) == content(
+        pool.path_of(machine.disks[0].file), 0, 16 * MIB
     )
-    assert pool.place(seed.file).read_bytes() == seed_image(found.machine)
+    assert pool.path_of(seed.file).read_bytes() == seed_image(found.machine)
     assert found.machine.kernel == found.images[0].id
     assert (pool.images / found.images[0].file).read_bytes() == b"kernel" * 1000
-    assert (pool.machines / id / "uefi-variables.fd").read_bytes() == b"variables"
+    assert (pool.vms / id / "uefi-variables.fd").read_bytes() == b"variables"
     assert not list(pool.incoming.iterdir())
 
     for _ in range(2):
         await remove_unpacked(pools, pool, id)
     assert len(list(pool.images.iterdir())) == 3
-    assert len(list(pool.machines.iterdir())) == 1
+    assert len(list(pool.vms.iterdir())) == 1
 
 
 async def test_an_archive_that_people_packed_again_is_taken(

@@ -56,12 +56,12 @@ CODES: dict[int | str, Code] = {
 }
 """gRPC status by error code, or else by HTTP status."""
 
-LONGEST_TEXT = 1500
+MAX_ERROR_TEXT_BYTES = 1500
 """Escaping can triple the size, and clients reject trailers above 8 KiB."""
 _PREFIX = struct.Struct(">BI")
 """The compressed flag and the length of a message."""
 _TIMEOUT = re.compile(rb"(\d{1,9})([HMSmun])")
-_SECONDS = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+_SECONDS_PER_UNIT = {b"H": 3600, b"M": 60, b"S": 1, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 _UNESCAPED = bytes(range(0x20, 0x7F)).replace(b"%", b"")
 
 _calls = observe.Counter(
@@ -76,20 +76,22 @@ class Exchange:
         self._method = method
         self._receive = receive
         self._send = send
-        self._asked: Headers = scope["headers"]
-        self._held = bytearray()
-        self._whole = False
-        self._begun = False
+        self._request_headers: Headers = scope["headers"]
+        self._buffer = bytearray()
+        self._request_ended = False
+        self._headers_sent = False
         self._outcome_unknown = False
         self._trailers: dict[bytes, bytes] = {}
         self.code: Code | None = None
         self.request_id = ""
-        self.wanted: trio.CancelScope = scope["state"]["wanted"]
+        self.cancel_scope: trio.CancelScope = scope["state"]["wanted"]
         """Cancelled when the client disconnects or its deadline passes."""
         self._deadline = math.inf
-        if timeout := _TIMEOUT.fullmatch(find_header(self._asked, b"grpc-timeout") or b""):
-            self._deadline = trio.current_time() + int(timeout[1]) * _SECONDS[timeout[2]]
-            self.wanted.deadline = self._deadline
+        if timeout := _TIMEOUT.fullmatch(
+            find_header(self._request_headers, b"grpc-timeout") or b""
+        ):
+            self._deadline = trio.current_time() + int(timeout[1]) * _SECONDS_PER_UNIT[timeout[2]]
+            self.cancel_scope.deadline = self._deadline
 
     # --- Receiving ------------------------------------------------------------------------------
 
@@ -100,46 +102,48 @@ class Exchange:
           BodyTooLargeError: the message exceeds *limit* bytes, set by the configuration *key*.
           InvalidRequestError, Disconnected
         """
-        if not await self._has(1):
+        if not await self._fill_buffer(1):
             return None
-        compressed, length = _PREFIX.unpack(await self._take(_PREFIX.size))
+        compressed, length = _PREFIX.unpack(await self._read_exactly(_PREFIX.size))
         _check_size(length, limit, key)
-        data = await self._take(length)
+        data = await self._read_exactly(length)
         if compressed:
-            data = self._unpacked(data, limit, key)
+            data = self._decompress(data, limit, key)
         try:
             return decode(self._method.input_type, data)
         except (DecodeError, ValueError):
-            raise _invalid(f"not a valid {self._method.input_type.full_name}") from None
+            raise _invalid_message_error(
+                f"not a valid {self._method.input_type.full_name}"
+            ) from None
 
-    async def request(self, limit: int, key: str = "") -> dict[str, Any]:
+    async def read_request(self, limit: int, key: str = "") -> dict[str, Any]:
         """Read the first message, which must be the only one unless the method takes a stream."""
         fields = await self.receive(limit, key)
         if fields is None:
-            raise _invalid("missing request message")
-        if not self._method.client_streaming and await self._has(1):
-            raise _invalid("the method takes only one message")
+            raise _invalid_message_error("missing request message")
+        if not self._method.client_streaming and await self._fill_buffer(1):
+            raise _invalid_message_error("the method takes only one message")
         return fields
 
-    async def _has(self, length: int) -> bool:
+    async def _fill_buffer(self, length: int) -> bool:
         """Buffer at least *length* bytes; return False if the request ends first."""
-        while len(self._held) < length and not self._whole:
+        while len(self._buffer) < length and not self._request_ended:
             message = await self._receive()
             if message["type"] == "http.disconnect":
                 raise Disconnected
-            self._held += message["body"]
-            self._whole = not message["more_body"]
-        return len(self._held) >= length
+            self._buffer += message["body"]
+            self._request_ended = not message["more_body"]
+        return len(self._buffer) >= length
 
-    async def _take(self, length: int) -> bytes:
-        if not await self._has(length):
-            raise _invalid("truncated message")
-        data = bytes(self._held[:length])
-        del self._held[:length]
+    async def _read_exactly(self, length: int) -> bytes:
+        if not await self._fill_buffer(length):
+            raise _invalid_message_error("truncated message")
+        data = bytes(self._buffer[:length])
+        del self._buffer[:length]
         return data
 
-    def _unpacked(self, data: bytes, limit: int, key: str) -> bytes:
-        if find_header(self._asked, b"grpc-encoding") not in (
+    def _decompress(self, data: bytes, limit: int, key: str) -> bytes:
+        if find_header(self._request_headers, b"grpc-encoding") not in (
             None,
             b"identity",
             b"gzip",
@@ -153,30 +157,32 @@ class Exchange:
         try:
             data = unpacker.decompress(data, limit + 1)
         except zlib.error:
-            raise _invalid("invalid gzip or deflate data") from None
+            raise _invalid_message_error("invalid gzip or deflate data") from None
         _check_size(len(data), limit, key)
         if not unpacker.eof:
-            raise _invalid("truncated compressed data")
+            raise _invalid_message_error("truncated compressed data")
         return data
 
     # --- Sending -- ------------------------------------------------------------------------------
 
-    async def begin(self) -> None:
-        if not self._begun:
-            self._begun = True
-            await self._send({**self._start([]), "trailers": True})
+    async def send_headers(self) -> None:
+        if not self._headers_sent:
+            self._headers_sent = True
+            await self._send({**self._response_start([]), "trailers": True})
 
     async def send(self, content: Mapping[str, Any]) -> None:
         data = encode(self._method.output_type, content)
-        await self.begin()
+        await self.send_headers()
         body = _PREFIX.pack(0, len(data)) + data
         await self._send({"type": "http.response.body", "body": body, "more_body": True})
 
     def fail(self, error: NovaCronError) -> None:
         problem = problem_of(error)
-        self._note_problem({"status": problem.status, "detail": problem.detail, **problem.members})
+        self._set_error_status(
+            {"status": problem.status, "detail": problem.detail, **problem.members}
+        )
 
-    async def refuse(self, message: Message) -> None:
+    async def capture_refusal(self, message: Message) -> None:
         """Act as the gate's ASGI ``send``: convert its problem document to a gRPC status."""
         if message["type"] == "http.response.start":
             headers = dict(message["headers"])
@@ -184,16 +190,16 @@ class Exchange:
             if wait := headers.get(b"retry-after"):
                 self._trailers[b"grpc-retry-pushback-ms"] = wait + b"000"
         elif message["body"]:
-            self._note_problem(json.loads(message["body"]))
+            self._set_error_status(json.loads(message["body"]))
 
-    def _note_problem(self, problem: Mapping[str, Any]) -> None:
+    def _set_error_status(self, problem: Mapping[str, Any]) -> None:
         self.code = CODES.get(problem["code"]) or CODES.get(problem["status"], Code.INTERNAL)
         text = "; ".join(filter(None, [problem["detail"], problem.get("remedy")]))
-        self._trailers[b"grpc-message"] = _escaped(text)
-        self._trailers[b"novacron-code"] = _escaped(problem["code"])
+        self._trailers[b"grpc-message"] = _escape_trailer(text)
+        self._trailers[b"novacron-code"] = _escape_trailer(problem["code"])
         self._outcome_unknown = problem.get("outcome") == "unknown"
         if problem.get("key"):
-            self._trailers[b"novacron-key"] = _escaped(problem["key"])
+            self._trailers[b"novacron-key"] = _escape_trailer(problem["key"])
 
     async def finish(self, changes: bool) -> None:
         """Send the gRPC status. If none is set, the client cancelled or the deadline passed."""
@@ -208,23 +214,23 @@ class Exchange:
             # Forbids a retry, even if the client's policy retries UNAVAILABLE.
             self._trailers[b"grpc-retry-pushback-ms"] = b"-1"
         trailers = [(b"grpc-status", b"%d" % self.code), *self._trailers.items()]
-        if self._begun:
+        if self._headers_sent:
             await self._send({"type": "http.response.trailers", "headers": trailers})
         else:
             # Trailers-only response: clients retry only if no headers preceded the status.
-            await self._send({**self._start(trailers), "complete": True})
+            await self._send({**self._response_start(trailers), "complete": True})
 
-    def _start(self, more: Headers) -> Message:
+    def _response_start(self, more: Headers) -> Message:
         headers = [(b"content-type", b"application/grpc"), *more]
         return {"type": "http.response.start", "status": 200, "headers": headers}
 
 
-def _escaped(text: str) -> bytes:
-    cut = text.encode(errors="replace")[:LONGEST_TEXT].decode(errors="ignore").strip()
+def _escape_trailer(text: str) -> bytes:
+    cut = text.encode(errors="replace")[:MAX_ERROR_TEXT_BYTES].decode(errors="ignore").strip()
     return quote(cut, safe=_UNESCAPED).encode()
 
 
-def _invalid(why: str) -> InvalidRequestError:
+def _invalid_message_error(why: str) -> InvalidRequestError:
     return InvalidRequestError([("message", why)])
 
 

@@ -16,7 +16,7 @@ from typing import Any
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
 from google.protobuf.descriptor import FieldDescriptor
 
-from novacron.api.grpc.methods import OTHERS, WRAPPED
+from novacron.api.grpc.methods import EXTRA_FIELD, WRAPPER_FIELD
 
 DESCRIPTORS = Path(__file__).with_name("descriptors.binpb")
 
@@ -32,7 +32,7 @@ Convert = Callable[[Any], Any]
 
 
 @cache
-def class_of(descriptor: Any) -> Any:
+def message_class(descriptor: Any) -> Any:
     return message_factory.GetMessageClass(descriptor)
 
 
@@ -41,37 +41,41 @@ def decode(descriptor: Any, data: bytes) -> dict[str, Any]:
 
     Raises DecodeError, or ValueError for a number that JSON cannot represent.
     """
-    fields: dict[str, Any] = _plain(class_of(descriptor).FromString(data))
+    fields: dict[str, Any] = _message_to_python(message_class(descriptor).FromString(data))
     return fields
 
 
 def encode(descriptor: Any, content: Mapping[str, Any]) -> bytes:
     """Encode *content* as a protobuf message, omitting unknown fields, e.g. from a newer node."""
     try:
-        message = _maker(descriptor)(content)
+        message = _message_builder(descriptor)(content)
     except (TypeError, ValueError, json_format.ParseError):
         # Numeric keys, and file names that are not UTF-8.
         text = json.dumps(content, ensure_ascii=False).encode(errors="replace")
-        message = _maker(descriptor)(json.loads(text))
+        message = _message_builder(descriptor)(json.loads(text))
     data: bytes = message.SerializeToString()
     return data
 
 
-def _plain(value: Any) -> Any:
+def _message_to_python(value: Any) -> Any:
     descriptor = getattr(value, "DESCRIPTOR", None)
     if descriptor is None:
         return value
     if descriptor.file.package == "google.protobuf":
         return json_format.MessageToDict(value)
     if descriptor.containing_type is not None:
-        return _plain_field(descriptor.fields[0], getattr(value, WRAPPED))
-    return {field.name: _plain_field(field, one) for field, one in value.ListFields()}
+        return _field_to_python(descriptor.fields[0], getattr(value, WRAPPER_FIELD))
+    return {field.name: _field_to_python(field, one) for field, one in value.ListFields()}
 
 
-def _plain_field(field: Any, value: Any) -> Any:
+def _field_to_python(field: Any, value: Any) -> Any:
     if _is_map(field):
-        return {key: _plain(one) for key, one in value.items()}
-    return [_plain(one) for one in value] if field.is_repeated else _plain(value)
+        return {key: _message_to_python(one) for key, one in value.items()}
+    return (
+        [_message_to_python(one) for one in value]
+        if field.is_repeated
+        else _message_to_python(value)
+    )
 
 
 def _is_map(field: Any) -> bool:
@@ -79,12 +83,12 @@ def _is_map(field: Any) -> bool:
 
 
 @cache
-def _maker(descriptor: Any) -> Convert:
+def _message_builder(descriptor: Any) -> Convert:
     """Return a function that builds a protobuf message from plain values."""
-    made = class_of(descriptor)
+    made = message_class(descriptor)
     if descriptor.file.package == "google.protobuf":
         return lambda content: json_format.ParseDict(content, made())
-    fields = {field.name: _field_maker(field) for field in descriptor.fields}
+    fields = {field.name: _field_converter(field) for field in descriptor.fields}
 
     def make(content: Mapping[str, Any]) -> Any:
         given = {
@@ -92,23 +96,23 @@ def _maker(descriptor: Any) -> Convert:
             for name, value in content.items()
             if value is not None and name in fields
         }
-        if OTHERS in fields and (others := content.keys() - fields.keys()):
-            given[OTHERS] = fields[OTHERS]({name: content[name] for name in others})
+        if EXTRA_FIELD in fields and (others := content.keys() - fields.keys()):
+            given[EXTRA_FIELD] = fields[EXTRA_FIELD]({name: content[name] for name in others})
         return made(**given)
 
     return make
 
 
-def _field_maker(field: Any) -> Convert:
+def _field_converter(field: Any) -> Convert:
     if _is_map(field):
-        each = _value_maker(field.message_type.fields_by_name["value"])
+        each = _value_converter(field.message_type.fields_by_name["value"])
         return lambda values: {key: each(one) for key, one in values.items()}
-    each = _value_maker(field)
+    each = _value_converter(field)
     return (lambda values: [each(one) for one in values]) if field.is_repeated else each
 
 
-def _value_maker(field: Any) -> Convert:
+def _value_converter(field: Any) -> Convert:
     if (inner := field.message_type) is not None:
         # Looked up lazily: a message type may be recursive.
-        return lambda value: _maker(inner)(value)
+        return lambda value: _message_builder(inner)(value)
     return int if field.type == FieldDescriptor.TYPE_INT64 else lambda value: value

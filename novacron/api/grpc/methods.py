@@ -7,14 +7,14 @@ from collections.abc import Iterable, Iterator
 from typing import Literal
 
 from novacron.api.operations import Operation
-from novacron.api.websocket.streams import StreamRow
+from novacron.api.websocket.streams import StreamOperation
 from novacron.record import Record
 
 PACKAGE = "novacron.v1"
 SERVICE = f"{PACKAGE}.NovaCron"
-OTHERS = "other_fields"
+EXTRA_FIELD = "other_fields"
 """The field that holds the undeclared fields of an open record."""
-WRAPPED = "values"
+WRAPPER_FIELD = "values"
 """The only field of a message that wraps a list or map to distinguish "empty" from "unset"."""
 
 Kind = Literal["unary", "watch", "upload", "download", "duplex"]
@@ -28,18 +28,20 @@ DOWNLOADS = frozenset({"vm.export"})
 class Method(Record):
     name: str
     kind: Kind
-    row: Operation | StreamRow
+    row: Operation | StreamOperation
 
     @property
-    def takes_stream(self) -> bool:
+    def is_client_streaming(self) -> bool:
         return self.kind in ("upload", "duplex")
 
     @property
-    def gives_stream(self) -> bool:
+    def is_server_streaming(self) -> bool:
         return self.kind in ("watch", "download", "duplex")
 
 
-def methods(operations: Iterable[Operation], streams: Iterable[StreamRow]) -> Iterator[Method]:
+def list_methods(
+    operations: Iterable[Operation], streams: Iterable[StreamOperation]
+) -> Iterator[Method]:
     for operation in operations:
         yield Method(camel_case(operation.name), "unary", operation)
         if operation.name in WATCHES:

@@ -11,24 +11,24 @@ import trio
 from novacron.api.errors import RouteNotFoundError, StreamInvalidError
 from novacron.api.grpc.exchange import Code, Exchange
 from novacron.api.grpc.messages import POOL
-from novacron.api.grpc.methods import SERVICE, Method, methods
-from novacron.api.grpc.standard import SERVICES, SMALL, Health, reflected
+from novacron.api.grpc.methods import SERVICE, Method, list_methods
+from novacron.api.grpc.standard import MAX_REQUEST_BYTES, SERVICES, Health, handle_reflection
 from novacron.api.operations import Operation
-from novacron.api.operations.operation import named_node
+from novacron.api.operations.operation import split_vm_node
 from novacron.api.rest.call import Call, Disconnected
 from novacron.api.rest.problems import status_of
-from novacron.api.rest.router import PREFIX, check_node
-from novacron.api.rest.validation import read_fields
-from novacron.api.websocket.streams import END, STOPPED, end_with_token
+from novacron.api.rest.router import PREFIX, check_forwardable
+from novacron.api.rest.validation import parse_fields
+from novacron.api.websocket.streams import END, STOPPED, watch_token
 from novacron.errors import NovaCronError
 from novacron.http.asgi import AsgiApp, Message, Receive, Scope, Send, find_header
-from novacron.http.websocket import MOST, StoppingError, cause_of
+from novacron.http.websocket import MAX_MESSAGE_BYTES, StoppingError, unwrap_group
 from novacron.security.access.policy import RULES
 
 if TYPE_CHECKING:
-    from novacron.api.rest.gate import Gate
+    from novacron.api.gate import Gate
 
-WAIT = 20.0
+WATCH_POLL_SECONDS = 20.0
 
 
 class Grpc:
@@ -44,7 +44,7 @@ class Grpc:
         }
         self._methods = {
             f"/{SERVICE}/{method.name}": method
-            for method in methods(gate.router.operations, gate.streams.rows())
+            for method in list_methods(gate.router.operations, gate.streams.list_operations())
         }
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -55,12 +55,12 @@ class Grpc:
         state["reads"] = not (method and RULES[method.row.action].changes)
         state["lasts"] = descriptor and not (method and method.kind == "unary")
         if descriptor and path.startswith("/grpc.health."):
-            await self._health.answer(descriptor.name, exchange, state["stopping"])
+            await self._health.handle_call(descriptor.name, exchange, state["stopping"])
         else:
             reflects = descriptor is not None and path.startswith("/grpc.reflection.")
             rpc = _Rpc(self._gate, exchange, method, reflects)
             routed = {**scope, "method": "gRPC", "state": {**state, "route": rpc.route}}
-            await self._gate(routed, rpc.read, exchange.refuse)
+            await self._gate(routed, rpc.read, exchange.capture_refusal)
         await exchange.finish(changes=not state["reads"])
 
 
@@ -91,13 +91,13 @@ class _Rpc:
                 f"unknown gRPC method {path[:200]}",
                 remedy="list the methods with gRPC server reflection",
             )
-        self._note_dry_run()
-        return path, self._method.row.action if self._method else "access.read", self._answer
+        self._detect_dry_run()
+        return path, self._method.row.action if self._method else "access.read", self._handle_call
 
     async def read(self) -> Message:
         """Act as the gate's ASGI ``receive``: read the first message, which names the target."""
         if self._method is not None and self._exchange.code is None:
-            fields = await self._exchange.request(
+            fields = await self._exchange.read_request(
                 self._gate.max_request_bytes, "api.max_request_bytes"
             )
             scope = self._call.scope
@@ -108,29 +108,31 @@ class _Rpc:
             scope["path"] = f"{PREFIX}/nodes/{node}{path}" if node else PREFIX + path
             # Handlers rely on path parameters being non-empty.
             given = {k: v for k, v in fields.items() if v != "" or f"{{{k}}}" not in parts}
-            self._fields, self._node = named_node(given, node) if "{vm}" in parts else (given, node)
-            self._note_dry_run()
+            self._fields, self._node = (
+                split_vm_node(given, node) if "{vm}" in parts else (given, node)
+            )
+            self._detect_dry_run()
         return {"type": "http.request", "body": b""}
 
-    def _note_dry_run(self) -> None:
+    def _detect_dry_run(self) -> None:
         row = self._method and self._method.row
         self._call.dry_run = isinstance(row, Operation) and row.is_dry_run(self._fields)
 
-    async def _answer(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _handle_call(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:
             if self._method is not None and self._method.kind == "unary":
-                await self._once(self._method, scope["state"])
+                await self._handle_unary(self._method, scope["state"])
             else:
-                with self._exchange.wanted, scope["state"]["stopping"].interrupts() as stop:
+                with self._exchange.cancel_scope, scope["state"]["stopping"].cancel_scope() as stop:
                     async with trio.open_nursery() as nursery:
-                        nursery.start_soon(end_with_token, scope["state"]["authenticate"])
-                        await self._stream(scope["state"])
+                        nursery.start_soon(watch_token, scope["state"]["authenticate"])
+                        await self._handle_stream(scope["state"])
                         self._exchange.code = Code.OK
                         nursery.cancel_scope.cancel()
                 if stop.cancelled_caught:
                     raise StoppingError(STOPPED)
         except Exception as exc:
-            cause = cause_of(exc)
+            cause = unwrap_group(exc)
             if isinstance(cause, NovaCronError) and status_of(cause) != 500:
                 self._exchange.fail(cause)
                 self._call.status = status_of(cause)
@@ -141,12 +143,12 @@ class _Rpc:
         if self._exchange.code is Code.OK or (self._method and self._method.kind == "duplex"):
             self._call.status = 200
 
-    async def _once(self, method: Method, state: dict[str, Any]) -> None:
+    async def _handle_unary(self, method: Method, state: dict[str, Any]) -> None:
         operation = method.row
         assert isinstance(operation, Operation)
-        check_node(operation, self._node)
-        request = read_fields(operation.request_record(), self._fields)
-        wanted = self._exchange.wanted
+        check_forwardable(operation, self._node)
+        request = parse_fields(operation.request_record(), self._fields)
+        wanted = self._exchange.cancel_scope
         if wanted.cancel_called:
             return
         # As with REST, a change that has started runs to completion even if the client cancels.
@@ -155,22 +157,22 @@ class _Rpc:
             await self._exchange.send(answer)
             self._exchange.code = Code.OK
 
-    async def _stream(self, state: dict[str, Any]) -> None:
+    async def _handle_stream(self, state: dict[str, Any]) -> None:
         if self._method is None:
             state["deadline"].deadline = math.inf
-            while (asked := await self._exchange.receive(SMALL)) is not None:
-                await self._exchange.send(reflected(asked))
+            while (asked := await self._exchange.receive(MAX_REQUEST_BYTES)) is not None:
+                await self._exchange.send(handle_reflection(asked))
                 await trio.lowlevel.checkpoint()
             return
         row = self._method.row
         first = {name: self._fields.pop(name, None) for name in ("data", "end")}
-        request = read_fields(row.request_record(), self._fields)
+        request = parse_fields(row.request_record(), self._fields)
         if isinstance(row, Operation):
             await self._watch(row, request, state)
             return
         idle_timeout = self._gate.request_timeout if row.uploads else None
-        work = await self._gate.streams.placed(row, state["caller"], request, self._node)
-        await work(_Chunks(self._exchange, first, state["deadline"], idle_timeout))
+        work = await self._gate.streams.select_handler(row, state["caller"], request, self._node)
+        await work(_GrpcStream(self._exchange, first, state["deadline"], idle_timeout))
 
     async def _watch(self, operation: Operation, request: Any, state: dict[str, Any]) -> None:
         """Send the current state, then every update.
@@ -191,11 +193,11 @@ class _Rpc:
                 await self._exchange.send(answer)
             if last:
                 return
-            first, request = False, request.model_copy(update={**known, "wait": WAIT})
+            first, request = False, request.model_copy(update={**known, "wait": WATCH_POLL_SECONDS})
             await trio.lowlevel.checkpoint()
 
 
-class _Chunks:
+class _GrpcStream:
     """Adapts the messages of a gRPC call to the WebSocket interface.
 
     Args:
@@ -218,7 +220,7 @@ class _Chunks:
 
     async def accept(self) -> None:
         self._deadline.deadline = math.inf
-        await self._exchange.begin()
+        await self._exchange.send_headers()
 
     async def receive(self) -> bytes | str | None:
         if self._ended:
@@ -229,7 +231,7 @@ class _Chunks:
                 return END
             self._deadline.deadline = trio.current_time() + (self._idle_timeout or math.inf)
             await trio.lowlevel.checkpoint()
-            message = await self._exchange.receive(MOST)
+            message = await self._exchange.receive(MAX_MESSAGE_BYTES)
             self._deadline.deadline = math.inf
             if message is None and self._idle_timeout:
                 # A half-close does not prove completion: Node.js also half-closes when it cancels.

@@ -13,16 +13,16 @@ from novacron.api.grpc.messages import FILES, POOL
 from novacron.api.grpc.methods import SERVICE
 from novacron.api.rest.call import Disconnected
 from novacron.errors import NovaCronError
-from novacron.http.server import Stopping
+from novacron.http.server import StopSignal
 
 SERVICES = [f"{file.package}.{one.name}" for file in FILES.values() for one in file.service]
-SMALL = 1024
+MAX_REQUEST_BYTES = 1024
 
 PROBES = {"": "/readyz", SERVICE: "/readyz", "liveness": "/livez", "startup": "/startupz"}
 """The probe behind each service name of the health protocol."""
-ARRIVAL = 10.0
-LOOK_AGAIN = 1.0
-WATCHERS = 1000
+REQUEST_TIMEOUT_SECONDS = 10.0
+POLL_INTERVAL_SECONDS = 1.0
+MAX_WATCHERS = 1000
 """Concurrent Watch calls are limited because they need no token."""
 
 
@@ -31,13 +31,13 @@ class Health:
 
     def __init__(self, verdict: Callable[[str], tuple[bool, str]]) -> None:
         self._verdict = verdict
-        self._watchers = trio.CapacityLimiter(WATCHERS)
+        self._watchers = trio.CapacityLimiter(MAX_WATCHERS)
 
-    async def answer(self, method: str, exchange: Exchange, stopping: Stopping) -> None:
+    async def handle_call(self, method: str, exchange: Exchange, stopping: StopSignal) -> None:
         try:
-            with exchange.wanted:
-                with trio.fail_after(ARRIVAL):
-                    service = (await exchange.request(SMALL)).get("service", "")
+            with exchange.cancel_scope:
+                with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
+                    service = (await exchange.read_request(MAX_REQUEST_BYTES)).get("service", "")
                 if method == "Watch":
                     exchange.code = await self._watch(service, exchange, stopping)
                 elif service not in PROBES:
@@ -51,18 +51,18 @@ class Health:
         except NovaCronError as exc:
             exchange.fail(exc)
 
-    async def _watch(self, service: str, exchange: Exchange, stopping: Stopping) -> Code:
+    async def _watch(self, service: str, exchange: Exchange, stopping: StopSignal) -> Code:
         if not self._watchers.available_tokens:
             return Code.RESOURCE_EXHAUSTED
         async with self._watchers:
-            told = None
+            last_sent = None
             while True:
-                if (status := self._status(service)) != told:
-                    await exchange.send(told := status)
+                if (status := self._status(service)) != last_sent:
+                    await exchange.send(last_sent := status)
                 if stopping.begun:
                     return Code.UNAVAILABLE
-                with stopping.interrupts():
-                    await trio.sleep(LOOK_AGAIN)
+                with stopping.cancel_scope():
+                    await trio.sleep(POLL_INTERVAL_SECONDS)
 
     def _status(self, service: str) -> dict[str, str]:
         if service not in PROBES:
@@ -70,16 +70,16 @@ class Health:
         return {"status": "SERVING" if self._verdict(PROBES[service])[0] else "NOT_SERVING"}
 
 
-def reflected(request: dict[str, Any]) -> dict[str, Any]:
+def handle_reflection(request: dict[str, Any]) -> dict[str, Any]:
     """Return the response to one ``ServerReflectionInfo`` request."""
     try:
-        answer = _looked_up(request)
+        answer = _look_up_descriptors(request)
     except KeyError:
         answer = {"error_response": {"error_code": Code.NOT_FOUND, "error_message": "not found"}}
     return {"valid_host": request.get("host"), "original_request": request, **answer}
 
 
-def _looked_up(request: dict[str, Any]) -> dict[str, Any]:
+def _look_up_descriptors(request: dict[str, Any]) -> dict[str, Any]:
     if "list_services" in request:
         return {"list_services_response": {"service": [{"name": name} for name in SERVICES]}}
     if message := request.get("all_extension_numbers_of_type"):

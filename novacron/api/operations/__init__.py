@@ -38,7 +38,7 @@ from novacron.api.operations.vms import Vms
 if TYPE_CHECKING:
     from novacron.api.component import Services
 
-__all__ = ["Operation", "table"]
+__all__ = ["Operation", "build_table"]
 
 _GROUPS = (
     Status,
@@ -60,6 +60,6 @@ _GROUPS = (
 )
 
 
-def table(services: Services) -> tuple[Operation, ...]:
+def build_table(services: Services) -> tuple[Operation, ...]:
     """Return all API operations, with their handlers bound to *services*."""
     return tuple(operation for group in _GROUPS for operation in group(services).table())

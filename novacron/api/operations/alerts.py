@@ -16,12 +16,12 @@ if TYPE_CHECKING:
 
 class Alerts(Group):
     @operation("alert.list", "GET /alerts", action="alert.read", answer="AlertList", gathered=True)
-    async def all(self, caller: Caller, request: Nothing) -> JsonObject:
+    async def list_alerts(self, caller: Caller, request: Nothing) -> JsonObject:
         """List this node's firing and pending alerts, and their delivery status."""
         return await (await self._alerting()).view()
 
     @operation("alert.rules", "GET /alerts/rules", action="alert.read", answer="AlertRuleList")
-    async def rules(self, caller: Caller, request: Nothing) -> JsonObject:
+    async def list_rules(self, caller: Caller, request: Nothing) -> JsonObject:
         """List the alert rules that this node evaluates."""
         return (await self._alerting()).rules()
 

@@ -32,7 +32,7 @@ class Caller:
         name = f"{self.principal.kind}:{self.principal.name}"
         return f"{name}@{self.via}" if self.via else name
 
-    def allow(self, action: str, resources: Collection[str], doing: str) -> None:
+    def authorize(self, action: str, resources: Collection[str], doing: str) -> None:
         """Raise ForbiddenError unless the caller may perform *action* on all *resources*.
 
         The role was already checked before the request was read. *doing* names the call in the

@@ -20,20 +20,20 @@ class Cluster(Group):
     orchestrated = True
 
     @operation("cluster.vm.list", "GET /cluster/vms", action="vm.read", answer="ClusterVms")
-    async def vms(self, caller: Caller, request: ListAll) -> JsonObject:
+    async def list_vms(self, caller: Caller, request: ListAll) -> JsonObject:
         """List the VMs of all nodes.
 
         `vms` has this node's VMs, as in `GET /vms`, and `elsewhere` those of the other nodes.
         `nodes` shows which nodes did not respond; their VMs have their last known values.
         """
-        own = list(self._orchestration.machines.list())
+        own = list(self._orchestration.vms.list())
         others = self._orchestration.neighbours
-        neighbours = await others.look() if request.fresh else others.known()
+        neighbours = await others.query_all() if request.fresh else others.cached()
         stranded = await self._orchestration.failover.stranded.list(neighbours)
         return {
             "vms": own,
-            "elsewhere": _elsewhere({vm["id"] for vm in own}, neighbours, stranded),
-            "nodes": [_answered(one) for one in neighbours],
+            "elsewhere": _list_remote_vms({vm["id"] for vm in own}, neighbours, stranded),
+            "nodes": [_peer_status(one) for one in neighbours],
         }
 
     @operation(
@@ -58,8 +58,8 @@ class Cluster(Group):
         running elsewhere.
         """
         failover = self._orchestration.failover
-        id = await failover.stranded.identify(request.name)
-        return self._started(await failover.recovery.submit(id, request, str(caller)))
+        id = await failover.stranded.resolve_id(request.name)
+        return self._task_response(await failover.recovery.submit(id, request, str(caller)))
 
     @operation("cluster.forecast", "GET /cluster/forecast", action="vm.read", answer="LossForecast")
     async def forecast(self, caller: Caller, request: Nothing) -> JsonObject:
@@ -76,10 +76,10 @@ class Cluster(Group):
             for one in voters
             if one["role"] == "voter" and not (state and state.uses_external_etcd)
         }
-        return {"nodes": await self._orchestration.failover.forecast.losses(serving)}
+        return {"nodes": await self._orchestration.failover.forecast.simulate_losses(serving)}
 
     @operation("cluster.task.list", "GET /cluster/tasks", action="task.read", answer="ClusterTasks")
-    async def tasks(self, caller: Caller, request: ListTasks) -> JsonObject:
+    async def list_tasks(self, caller: Caller, request: ListTasks) -> JsonObject:
         """List the tasks of all nodes, newest first.
 
         `tasks` has this node's tasks, as in `GET /tasks`, and `elsewhere` those of the other
@@ -101,13 +101,13 @@ class Cluster(Group):
     @operation(
         "cluster.node.list", "GET /cluster/nodes", action="peers.read", answer="ClusterNodes"
     )
-    async def nodes(self, caller: Caller, request: Nothing) -> JsonObject:
+    async def list_nodes(self, caller: Caller, request: Nothing) -> JsonObject:
         """List all nodes as in `GET /nodes`, adding each host's capacity and its peers' sessions.
 
         An unreachable node is reported as unknown, not dead: other nodes may still reach it.
         """
         orchestration = self._orchestration
-        neighbours = {one.node.id: one for one in await orchestration.neighbours.look()}
+        neighbours = {one.node.id: one for one in await orchestration.neighbours.query_all()}
         own = await orchestration.host.status()
         names = {own.id: own.name} | {id: one.node.name for id, one in neighbours.items()}
         sees = {own.id: own.sees} | {
@@ -116,26 +116,26 @@ class Cluster(Group):
             if one.state == "answers" and one.host is not None
         }
         network = self._services.network
-        listed = [*orchestration.machines.list()]
+        listed = [*orchestration.vms.list()]
         for neighbour in neighbours.values():
-            listed += neighbour.machines
-        doubtful = orchestration.failover.doubtful()
+            listed += neighbour.vms
+        doubtful = orchestration.failover.suspect_nodes()
         rows = []
         for row in network.nodes() if network is not None else []:
             id = row["node_id"]
             others = {names[other]: id in seen for other, seen in sees.items() if other != id}
             found = dict(row)
             if id == own.id:
-                found |= _host(own._asdict()) | {"status": "up", "why": "", "heard_at": None}
-                found["vms"] = _counted(orchestration.machines.list())
+                found |= _host_fields(own._asdict()) | {"status": "up", "why": "", "heard_at": None}
+                found["vms"] = _count_vms(orchestration.vms.list())
             else:
                 one = neighbours.get(id)
                 host = one.host._asdict() if one is not None and one.host is not None else {}
-                found |= _host(host) | {
+                found |= _host_fields(host) | {
                     "status": one.status if one is not None else "unknown",
                     "why": one.why if one is not None else "the node has just joined",
                     "heard_at": one.heard_at if one is not None else None,
-                    "vms": _counted(one.machines) if one is not None and host.get("sees") else None,
+                    "vms": _count_vms(one.vms) if one is not None and host.get("sees") else None,
                 }
             gone = found["status"] == "unknown"
             found["taken_vms"] = {
@@ -165,9 +165,9 @@ class Cluster(Group):
         assert network is not None
         node = orchestration.neighbours.find(request.node)
         caller.target = f"node:{node.id}"
-        own_vms = {vm["id"] for vm in orchestration.machines.list()}
+        own_vms = {vm["id"] for vm in orchestration.vms.list()}
         left = await remove_node(
-            node, network, orchestration.neighbours, orchestration.failover.give_up
+            node, network, orchestration.neighbours, orchestration.failover.declare_lost
         )
         # Only a peer vouches for a forwarded call, which is not enough to remove a voter.
         if self._services.state is not None and not caller.via:
@@ -177,13 +177,13 @@ class Cluster(Group):
         return {"node_id": node.id, "name": node.name, "vms": sorted(vms), "fates": fates}
 
 
-def _elsewhere(
+def _list_remote_vms(
     here: set[str], neighbours: Iterable[Neighbour], stranded: Iterable[JsonObject]
 ) -> list[JsonObject]:
     """Return the VMs of other nodes, sorted by name. A migrating VM is listed only once."""
     found: dict[str, JsonObject] = {}
     for one in sorted(neighbours, key=lambda one: one.state == "answers"):
-        for vm in one.machines:
+        for vm in one.vms:
             if vm["id"] in here:
                 continue
             if one.state != "answers":
@@ -198,7 +198,7 @@ def _elsewhere(
     return sorted(found.values(), key=lambda vm: (vm["name"].lower(), vm["node"].lower()))
 
 
-def _answered(one: Neighbour) -> JsonObject:
+def _peer_status(one: Neighbour) -> JsonObject:
     return {
         "node_id": one.node.id,
         "name": one.node.name,
@@ -209,7 +209,7 @@ def _answered(one: Neighbour) -> JsonObject:
     }
 
 
-_HOST = (
+_HOST_FIELDS = (
     "cordoned",
     "reason",
     "until",
@@ -225,11 +225,11 @@ _HOST = (
 )
 
 
-def _host(host: Mapping[str, Any]) -> JsonObject:
+def _host_fields(host: Mapping[str, Any]) -> JsonObject:
     """Return a host's capacity and status fields, with None for any it never reported."""
-    return {name: host.get(name) for name in _HOST}
+    return {name: host.get(name) for name in _HOST_FIELDS}
 
 
-def _counted(machines: Iterable[Mapping[str, Any]]) -> JsonObject:
-    states = Counter(vm["state"] for vm in machines)
+def _count_vms(vms: Iterable[Mapping[str, Any]]) -> JsonObject:
+    states = Counter(vm["state"] for vm in vms)
     return {"running": states["running"], "all": states.total()}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from novacron.api.operations.alerts import Alerts
-from novacron.api.operations.operation import Group, opened, operation
+from novacron.api.operations.operation import Group, operation, wait_for_orchestration
 from novacron.api.operations.trust import Trust
 from novacron.component import JsonObject
 
@@ -24,7 +24,7 @@ class ClusterActivity(Group):
         answer="ClusterEvents",
         lasts="wait",
     )
-    async def events(self, caller: Caller, request: ReadClusterEvents) -> JsonObject:
+    async def list_events(self, caller: Caller, request: ReadClusterEvents) -> JsonObject:
         """List the events of all nodes, oldest first.
 
         To get later events, pass the response's `cursor` to any node. With `wait`, the request
@@ -32,33 +32,33 @@ class ClusterActivity(Group):
         """
 
         async def local(caller: Caller, request: ReadEvents) -> JsonObject:
-            await opened(self._services)
+            await wait_for_orchestration(self._services)
             events = self._orchestration.events
             return await events.read(request.after, request.wait, request.kind, request.name)
 
-        reader = await self._reader(caller, request.node)
-        return await reader.events(request, local)
+        reader = await self._open_reader(caller, request.node)
+        return await reader.read_events(request, local)
 
     @operation(
         "cluster.alert.list", "GET /cluster/alerts", action="alert.read", answer="ClusterAlerts"
     )
-    async def alerts(self, caller: Caller, request: ReadCluster) -> JsonObject:
+    async def list_alerts(self, caller: Caller, request: ReadCluster) -> JsonObject:
         """List the firing and pending alerts of all nodes, and the state of their receivers."""
-        reader = await self._reader(caller, request.node)
-        return await reader.alerts(Alerts(self._services).all)
+        reader = await self._open_reader(caller, request.node)
+        return await reader.read_alerts(Alerts(self._services).list_alerts)
 
     @operation(
         "cluster.audit.list", "GET /cluster/audit", action="audit.read", answer="ClusterAudit"
     )
-    async def audit(self, caller: Caller, request: ReadClusterAudit) -> JsonObject:
+    async def list_audit_records(self, caller: Caller, request: ReadClusterAudit) -> JsonObject:
         """List the audit records of all nodes, newest first.
 
         While `more` is true, pass the response's `cursor` to any node to get older records.
         """
-        reader = await self._reader(caller, request.node)
-        return await reader.audit(request, Trust(self._services).audit)
+        reader = await self._open_reader(caller, request.node)
+        return await reader.read_audit_log(request, Trust(self._services).list_audit_records)
 
-    async def _reader(self, caller: Caller, only: str | None) -> ClusterReader:
+    async def _open_reader(self, caller: Caller, only: str | None) -> ClusterReader:
         # Imported lazily to keep boot fast.
         from novacron.api.cluster_reader import ClusterReader
 

@@ -17,7 +17,7 @@ class Images(Group):
     orchestrated = True
 
     @operation("image.list", "GET /images", action="image.read", answer="ImageList")
-    async def all(self, caller: Caller, request: requests.ListImages) -> JsonObject:
+    async def list_images(self, caller: Caller, request: requests.ListImages) -> JsonObject:
         """List this node's images: disks, ISOs and kernels."""
         return {"images": list(self._orchestration.images.list(request))}
 
@@ -32,7 +32,7 @@ class Images(Group):
 
         The image becomes visible once it is verified. The task's result has its `id` and `name`.
         """
-        return self._started(await self._orchestration.images.fetch(request, str(caller)))
+        return self._task_response(await self._orchestration.images.fetch(request, str(caller)))
 
     @operation("image.delete", "DELETE /images/{image}", answer="Deleted")
     async def delete(self, caller: Caller, request: requests.OfImage) -> JsonObject:
@@ -41,12 +41,12 @@ class Images(Group):
         A copy in a shared pool is deleted for the other nodes too.
         """
         deletion = self._orchestration.cluster_images.deletion
-        return await deletion.delete_here(request.image, caller.principal)
+        return await deletion.delete_local(request.image, caller.principal)
 
     @operation(
         "cluster.image.list", "GET /cluster/images", action="image.read", answer="ClusterImageList"
     )
-    async def all_in_cluster(self, caller: Caller, request: requests.ListImages) -> JsonObject:
+    async def list_in_cluster(self, caller: Caller, request: requests.ListImages) -> JsonObject:
         """List the images of all nodes, including nodes that are down, with their copies and uses."""
         return await self._orchestration.cluster_images.survey.list_all(request, caller.principal)
 
@@ -77,7 +77,7 @@ class Images(Group):
         return await deletion.delete_everywhere(request.image, caller.principal)
 
     @operation("pool.list", "GET /pools", action="vm.read", answer="PoolList")
-    async def pools(self, caller: Caller, request: Nothing) -> JsonObject:
+    async def list_pools(self, caller: Caller, request: Nothing) -> JsonObject:
         """List the storage pools with their size and free space."""
         return await self._orchestration.pools()
 

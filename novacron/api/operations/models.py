@@ -12,23 +12,23 @@ from novacron.security import Role
 if TYPE_CHECKING:
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
-    from novacron.ml.serving import Served
+    from novacron.ml.serving import ServedModel
 
 
 class Models(Group):
     orchestrated = True
 
     @operation("ml.list", "GET /models", action="ml.read", answer="MlModelList")
-    async def all(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    async def list_models(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """List this node's ML models and their versions."""
-        engine = await self._orchestration.learner.engine()
+        engine = await self._orchestration.predictor.engine()
         return {"models": [await served.view() for served in engine.models]}
 
     @operation("ml.read", "GET /models/{model}", answer="MlModel")
     async def read(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
         """Get one ML model: its accuracy on this node, and the model cards of all versions or of
         one."""
-        return await (await self._served(request)).view(request.version)
+        return await (await self._find_model(request)).view(request.version)
 
     @operation("ml.train", "POST /models/{model}/train")
     async def train(self, caller: Caller, request: requests.TrainModel) -> JsonObject:
@@ -39,14 +39,14 @@ class Models(Group):
                 why="reading files on the node requires the admin role",
                 remedy="omit --traces to train on the node's own links",
             )
-        return self._started(
-            await self._orchestration.learner.train(request.model_dump(), str(caller))
+        return self._task_response(
+            await self._orchestration.predictor.train(request.model_dump(), str(caller))
         )
 
     @operation("ml.promote", "POST /models/{model}/promote", answer="MlModel")
     async def promote(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
         """Activate a model version, by default the newest, if it passes a test prediction."""
-        served = await self._served(request)
+        served = await self._find_model(request)
         await served.promote(request.version)
         return await served.view()
 
@@ -55,9 +55,9 @@ class Models(Group):
     )
     async def rollback(self, caller: Caller, request: requests.OfModel) -> JsonObject:
         """Roll a model back to the version that was active before the last promotion."""
-        served = await self._served(request)
+        served = await self._find_model(request)
         await served.rollback()
         return await served.view()
 
-    async def _served(self, request: requests.OfModel) -> Served:
-        return (await self._orchestration.learner.engine()).model(request.model)
+    async def _find_model(self, request: requests.OfModel) -> ServedModel:
+        return (await self._orchestration.predictor.engine()).model(request.model)

@@ -34,7 +34,7 @@ class Node(Group):
     @operation("node.drain", "POST /node/drain")
     async def drain(self, caller: Caller, request: requests.DrainNode) -> JsonObject:
         """Cordon this node and migrate its VMs to other nodes. Running VMs migrate live."""
-        return self._started(await self._orchestration.drains.drain(request, str(caller)))
+        return self._task_response(await self._orchestration.drains.drain(request, str(caller)))
 
     @operation(
         "node.drain.plan",
@@ -50,7 +50,7 @@ class Node(Group):
     @operation("node.undrain", "POST /node/undrain", action="node.drain")
     async def undrain(self, caller: Caller, request: Nothing) -> JsonObject:
         """Uncordon this node and migrate back the VMs that the drain moved away."""
-        return self._started(await self._orchestration.drains.undrain(str(caller)))
+        return self._task_response(await self._orchestration.drains.undrain(str(caller)))
 
     @operation("node.usage", "GET /node/usage", action="vm.read", answer="UsageHistory")
     async def usage(self, caller: Caller, request: requests.ReadUsage) -> JsonObject:

@@ -16,14 +16,14 @@ if TYPE_CHECKING:
     from novacron.api.component import Services
     from novacron.api.operations.caller import Caller
     from novacron.orchestration.component import Orchestration
-    from novacron.orchestration.tasks.queue import Task
+    from novacron.tasks.queue import Task
 
 Handler = Callable[["Caller", Any], Awaitable[JsonObject]]
 """Takes the caller and request record; returns plain values or raises a NovaCronError. The call is
 already authorised, validated and, if it is a change, audited."""
 
-REQUESTS = ("novacron.api.operations.requests", "novacron.orchestration.requests")
-ANSWERS = "novacron.api.operations.answers"
+REQUEST_MODULES = ("novacron.api.operations.requests", "novacron.orchestration.requests")
+RESPONSE_MODULE = "novacron.api.operations.responses"
 
 
 class Operation(Record):
@@ -75,7 +75,7 @@ class Operation(Record):
         return 201 if self.creates else 200
 
     @property
-    def in_path(self) -> tuple[str, ...]:
+    def path_fields(self) -> tuple[str, ...]:
         """The names of the request fields that appear in the URL path."""
         return tuple(part[1:-1] for part in self.path.split("/") if part.startswith("{"))
 
@@ -88,7 +88,7 @@ class Operation(Record):
         return request_record(self.request)
 
     def answer_record(self) -> type[BaseModel]:
-        found: type[BaseModel] = getattr(import_module(ANSWERS), self.answer)
+        found: type[BaseModel] = getattr(import_module(RESPONSE_MODULE), self.answer)
         return found
 
 
@@ -153,32 +153,32 @@ class Group:
             )
         return found
 
-    def _started(self, task: Task) -> JsonObject:
+    def _task_response(self, task: Task) -> JsonObject:
         return {"task": self._orchestration.tasks.view(task.id)}
 
 
-async def opened(services: Services) -> None:
+async def wait_for_orchestration(services: Services) -> None:
     """Wait until orchestration has loaded its records, which starts when the node is READY."""
     found = services.orchestration
     if found is not None and found.available:
-        await found.opened()
+        await found.wait_open()
 
 
 def request_record(name: str) -> type[BaseModel]:
     """Return the request record class called *name*."""
-    for module in REQUESTS:
+    for module in REQUEST_MODULES:
         found: type[BaseModel] | None = getattr(import_module(module), name, None)
         if found is not None:
             return found
     raise LookupError(name)
 
 
-def audited_as(action: str, *, dry_run: bool) -> str:
+def audit_action(action: str, *, dry_run: bool) -> str:
     """Return the action name for the audit log, where dry runs get the suffix ``.plan``."""
     return f"{action}.plan" if dry_run else action
 
 
-def matched(template: str, path: str) -> dict[str, str] | None:
+def match_path(template: str, path: str) -> dict[str, str] | None:
     """Match *path* against a route *template* and return its parameters, or None. Avoids regular
     expressions: compiling one per route would add 5 ms to boot."""
     own, given = template.split("/"), path.split("/")
@@ -193,27 +193,27 @@ def matched(template: str, path: str) -> dict[str, str] | None:
     return found
 
 
-def named_node(in_path: dict[str, str], node: str) -> tuple[dict[str, str], str]:
+def split_vm_node(in_path: dict[str, str], node: str) -> tuple[dict[str, str], str]:
     """Return the path fields and target node, which is *node* unless the VM is NAME@NODE."""
     name, at, place = in_path.get("vm", "").rpartition("@")
     return ({**in_path, "vm": name}, place) if at else (in_path, node)
 
 
-def directed(prefix: str, path: str) -> tuple[str, str]:
+def split_node_prefix(prefix: str, path: str) -> tuple[str, str]:
     """Split a ``/nodes/NODE/…`` path into the node ("" if none) and the path on that node."""
     start = f"{prefix}/nodes/"
     node, slash, rest = path.removeprefix(start).partition("/")
     return (node, f"{prefix}/{rest}") if path.startswith(start) and slash and node else ("", path)
 
 
-def with_node(prefix: str, path: str, node: str) -> str:
+def add_node_prefix(prefix: str, path: str, node: str) -> str:
     """Rewrite *path* as ``/nodes/NODE/…`` for the *node* in a ``Novacron-Node`` header.
 
     Raises InvalidRequestError if *node* is invalid or the path names a different node.
     """
     if not path.startswith(prefix + "/"):
         return path
-    in_path, rest = directed(prefix, path)
+    in_path, rest = split_node_prefix(prefix, path)
     if "/" in node or in_path.lower() not in ("", node.lower()):
         fault = "the path names a different node" if in_path else "invalid node name or id"
         raise InvalidRequestError([("header.Novacron-Node", fault)])

@@ -17,14 +17,14 @@ class Replicas(Group):
     orchestrated = True
 
     @operation("replica.list", "GET /replicas", action="vm.read", answer="ReplicaList")
-    async def all(self, caller: Caller, request: Nothing) -> JsonObject:
+    async def list_replicas(self, caller: Caller, request: Nothing) -> JsonObject:
         """List the replicas that this node stores of other nodes' VMs."""
         return await self._orchestration.replicas.list()
 
     @operation("replica.clone", "POST /replicas/{replica}/clone")
     async def clone(self, caller: Caller, request: requests.CloneReplica) -> JsonObject:
         """Create a new, stopped VM from a replica. The replica is unchanged."""
-        return self._started(await self._orchestration.replicas.clone(request, str(caller)))
+        return self._task_response(await self._orchestration.replicas.clone(request, str(caller)))
 
     @operation("replica.delete", "DELETE /replicas/{replica}", answer="Deleted")
     async def delete(self, caller: Caller, request: requests.OfReplica) -> JsonObject:

@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from novacron.dwcp.amst.transfers import options
-from novacron.security.access.token_policy import LONGEST_TTL, NAME
+from novacron.security.access.token_policy import MAX_TTL_SECONDS, NAME_PATTERN
 
 
 class Request(BaseModel):
@@ -122,11 +122,11 @@ class TokenRequest(Request):
     """An API token to create."""
 
     name: str = Field(
-        description="The token's purpose.", json_schema_extra={"pattern": f"^{NAME}$"}
+        description="The token's purpose.", json_schema_extra={"pattern": f"^{NAME_PATTERN}$"}
     )
     role: str = Field(pattern="^(viewer|operator|admin)$", description="The token's role.")
     ttl: float | None = Field(
-        None, ge=1, le=LONGEST_TTL, description="Lifetime in seconds; null for no expiry."
+        None, ge=1, le=MAX_TTL_SECONDS, description="Lifetime in seconds; null for no expiry."
     )
     resources: list[str] = Field(
         ["*"],
@@ -154,7 +154,7 @@ class RotationRequest(OfToken):
     ttl: float | None = Field(
         None,
         ge=1,
-        le=LONGEST_TTL,
+        le=MAX_TTL_SECONDS,
         description="The token's new lifetime in seconds from now; null keeps the previous one.",
     )
 

@@ -47,20 +47,20 @@ class SharedState(Group):
     )
     async def upload(self, caller: Caller, request: requests.UploadClusterBackup) -> JsonObject:
         """Upload the next part of a backup file to restore. The file is limited to 64 MiB."""
-        from novacron.cluster.state.backup import PART_BYTES
-        from novacron.cluster.state.backup_file import refused
+        from novacron.cluster.state.backup import CHUNK_BYTES
+        from novacron.cluster.state.backup_file import restore_error
 
         try:
             data = base64.b64decode(request.data, validate=True)
         except ValueError:
-            raise refused(
+            raise restore_error(
                 "a part of the file is invalid base64", "encode the data without line breaks"
             ) from None
         id = (await self._state.backups()).upload(request.id, request.offset, data)
         caller.target = f"upload:{id}"
         limit = self._services.configuration.loaded.settings.api.max_request_bytes
         # Leaves room for base64 and the other fields.
-        return {"id": id, "part_bytes": min(PART_BYTES, limit // 2)}
+        return {"id": id, "part_bytes": min(CHUNK_BYTES, limit // 2)}
 
     @operation(
         "cluster.restore", "POST /cluster/restore", answer="ClusterRestore", dry_run="on request"

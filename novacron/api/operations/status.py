@@ -83,7 +83,7 @@ class Status(Group):
         answer="ComponentList",
         gathered=True,
     )
-    async def components(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    async def list_components(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """List all components with their state, health, dependencies, attempts and last failure."""
         return {
             "components": [component_view(status) for status in self._services.node.components()]
@@ -95,7 +95,7 @@ class Status(Group):
     async def component(self, caller: Caller, request: requests.OfComponent) -> JsonObject:
         """Get one component, with its statistics if it has any."""
         status = self._services.node.component(request.name)
-        return component_view(status, self._component(request.name))
+        return component_view(status, self._find_component(request.name))
 
     @operation("boot.read", "GET /boot", answer="BootReport", gathered=True)
     async def boot(self, caller: Caller, request: requests.Nothing) -> JsonObject:
@@ -105,9 +105,9 @@ class Status(Group):
     @operation(
         "boot.list", "GET /boot/reports", action="boot.read", answer="BootList", gathered=True
     )
-    async def boots(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    async def list_boots(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """List the stored boot reports, newest first."""
-        reports, problems = await trio.to_thread.run_sync(self._reports().newest)
+        reports, problems = await trio.to_thread.run_sync(self._report_store().newest)
         return {
             "reports": [report_summary(report.data) for report in reports],
             "unreadable": [str(problem) for problem in problems],
@@ -120,9 +120,9 @@ class Status(Group):
         answer="BootReport",
         gathered=True,
     )
-    async def kept_boot(self, caller: Caller, request: requests.OfBoot) -> JsonObject:
+    async def stored_boot(self, caller: Caller, request: requests.OfBoot) -> JsonObject:
         """Get a stored boot report by its boot id, or a prefix of at least four characters."""
-        report = await trio.to_thread.run_sync(self._reports().find, request.boot_id)
+        report = await trio.to_thread.run_sync(self._report_store().find, request.boot_id)
         return report.data
 
     @operation(
@@ -148,24 +148,24 @@ class Status(Group):
     @operation("environment.read", "GET /environment", answer="Facts")
     async def environment(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Get the detected facts about the host, one per probe."""
-        return {"facts": _plain(self._services.environment.facts())}
+        return {"facts": _facts_to_json(self._services.environment.facts())}
 
     @operation("environment.refresh", "POST /environment/refresh", answer="Facts")
     async def refresh(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Probe the host again and return the new facts."""
         await self._services.environment.refresh()
-        return {"facts": _plain(self._services.environment.facts())}
+        return {"facts": _facts_to_json(self._services.environment.facts())}
 
     @operation("peer.list", "GET /peers", action="peers.read", answer="PeerList")
-    async def peers(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    async def list_peers(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """List the peer sessions with their link measurements, and the configured seeds."""
-        figures = self._network("peers").statistics()
+        figures = self._require_network("peers").statistics()
         return {"peers": figures["peers"], "seeds": figures["seeds"]}
 
     @operation("node.list", "GET /nodes", action="peers.read", answer="NodeList")
-    async def nodes(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    async def list_nodes(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """List the known nodes, this one first, with name, id, address and time since last seen."""
-        return {"nodes": self._network("nodes").nodes()}
+        return {"nodes": self._require_network("nodes").nodes()}
 
     @operation("mode.read", "GET /mode", answer="ModeReport")
     async def mode(self, caller: Caller, request: requests.Nothing) -> JsonObject:
@@ -173,18 +173,18 @@ class Status(Group):
         path's measurements (null if missing) and mode scores, and recent switches."""
         return self._services.environment.mode_report()
 
-    def _reports(self) -> ReportStore:
+    def _report_store(self) -> ReportStore:
         from novacron.boot.report_store import ReportStore  # Imported lazily to keep boot fast.
 
         return ReportStore(self._services.directory)
 
-    def _network(self, what: str) -> Network:
+    def _require_network(self, what: str) -> Network:
         network = self._services.network
         if network is None:
             raise NotHereError(f"cannot list {what}", why="the network component is disabled")
         return network
 
-    def _component(self, name: str) -> Component | None:
+    def _find_component(self, name: str) -> Component | None:
         services = self._services
         known: tuple[Component | None, ...] = (
             services.security,
@@ -199,7 +199,7 @@ class Status(Group):
         return next((c for c in known if c is not None and c.name == name), None)
 
 
-def _plain(facts: Any) -> JsonObject:
+def _facts_to_json(facts: Any) -> JsonObject:
     return {
         name: fact.as_json() if hasattr(fact, "as_json") else fact for name, fact in facts.items()
     }
@@ -208,7 +208,7 @@ def _plain(facts: Any) -> JsonObject:
 _SERVING = (ComponentState.READY, ComponentState.DEGRADED)
 
 # Worst first: a node is as healthy as its worst component.
-_WORST = (
+_HEALTH_ORDER = (
     HealthState.UNHEALTHY,
     HealthState.DEGRADED,
     HealthState.UNKNOWN,
@@ -241,7 +241,7 @@ def component_view(status: ComponentStatus, component: Component | None = None) 
         "phase": status.phase.value,
         "criticality": status.criticality.value,
         "state": status.state.value,
-        "health": health_view(_health(status)),
+        "health": health_view(_effective_health(status)),
         "requires": list(status.requires),
         "wants": list(status.wants),
         "attempts": status.attempts,
@@ -263,7 +263,7 @@ def health_view(health: Health) -> JsonObject:
 
 
 def overall_health(states: list[HealthState]) -> HealthState:
-    return next((state for state in _WORST if state in states), HealthState.UNKNOWN)
+    return next((state for state in _HEALTH_ORDER if state in states), HealthState.UNKNOWN)
 
 
 def report_summary(report: JsonObject) -> JsonObject:
@@ -274,7 +274,7 @@ def report_summary(report: JsonObject) -> JsonObject:
     }
 
 
-def _health(status: ComponentStatus) -> Health:
+def _effective_health(status: ComponentStatus) -> Health:
     """Return a component's health, or its last failure if it is not running."""
     failure = status.failure
     if failure is None or status.state in _SERVING or status.health.state is HealthState.UNHEALTHY:

@@ -16,7 +16,7 @@ class Tasks(Group):
     orchestrated = True
 
     @operation("task.list", "GET /tasks", action="task.read", answer="TaskList")
-    async def all(self, caller: Caller, request: requests.ListTasks) -> JsonObject:
+    async def list_tasks(self, caller: Caller, request: requests.ListTasks) -> JsonObject:
         """List active and recently finished tasks, newest first."""
         return {"tasks": list(self._orchestration.tasks.list(request.state))}
 
@@ -31,7 +31,7 @@ class Tasks(Group):
         return await self._orchestration.tasks.cancel(request.task)
 
     @operation("event.list", "GET /events", action="vm.read", answer="EventList", lasts="wait")
-    async def events(self, caller: Caller, request: requests.ReadEvents) -> JsonObject:
+    async def list_events(self, caller: Caller, request: requests.ReadEvents) -> JsonObject:
         """List the events after a given number; pass `next` as `after` to continue. With `wait`,
         block until an event occurs. `lost` means that some were discarded. With `kind=task` and a
         task id as `name`, follow that task on whichever node it runs."""

@@ -15,20 +15,20 @@ from novacron.errors import UnavailableError
 if TYPE_CHECKING:
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
-    from novacron.cluster.state_tokens import StateTokens
-    from novacron.cluster.tokens import ClusterTokens
+    from novacron.cluster.tokens.component import ClusterTokens
+    from novacron.cluster.tokens.state_tokens import StateTokens
 
 
 class Tokens(Group):
     forgiving = True
 
     @operation("token.list", "GET /tokens", action="token.read", answer="TokenList")
-    async def all(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    async def list_tokens(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """List node and cluster tokens, including recently revoked ones, without their secrets. If
         the database is unavailable, returns the node's tokens and the reason."""
         own = self._services.security.tokens.list()
         answer: JsonObject = {"tokens": [token | {"scope": "node"} for token in own]}
-        for store in (self._in_state, self._services.cluster_tokens):
+        for store in (self._state_tokens, self._services.cluster_tokens):
             try:
                 shared = await store.list() if store else []
             except UnavailableError as exc:
@@ -42,12 +42,12 @@ class Tokens(Group):
         """Create an API token. Its secret is returned only in this response."""
         in_database = self._services.cluster_tokens
         scope = request.scope or ("node" if in_database is None else "cluster")
-        wanted = (request.name, request.role, request.ttl, request.resources)
+        token_args = (request.name, request.role, request.ttl, request.resources)
         if scope == "node":
             own = self._services.security.tokens
-            created = await trio.to_thread.run_sync(own.create_blocking, *wanted)
-        elif shared := in_database or self._in_state:
-            created = await shared.create(*wanted, created_by=str(caller))
+            created = await trio.to_thread.run_sync(own.create_blocking, *token_args)
+        elif shared := in_database or self._state_tokens:
+            created = await shared.create(*token_args, created_by=str(caller))
         else:
             raise NotSharedError(
                 "cannot create a cluster token",
@@ -88,8 +88,8 @@ class Tokens(Group):
         return {"id": id, "secret": created.secret, "grace": request.grace}
 
     @cached_property
-    def _in_state(self) -> StateTokens | None:
-        from novacron.cluster.state_tokens import StateTokens
+    def _state_tokens(self) -> StateTokens | None:
+        from novacron.cluster.tokens.state_tokens import StateTokens
 
         return None if self._services.state is None else StateTokens(self._services.state)
 
@@ -97,7 +97,7 @@ class Tokens(Group):
         """Return the cluster store that holds the token *id*, or None for a node token."""
         if self._services.security.tokens.find(id):
             return None
-        in_database, in_state = self._services.cluster_tokens, self._in_state
+        in_database, in_state = self._services.cluster_tokens, self._state_tokens
         # Tokens created before the cluster added PostgreSQL stay in the cluster state.
         if in_state and (in_database is None or await in_state.has(id)):
             return in_state

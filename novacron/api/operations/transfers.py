@@ -39,28 +39,28 @@ class Transfers(Group):
         forgiving=False,
         gathered=True,
     )
-    async def links(self, caller: Caller, request: requests.ListLinks) -> JsonObject:
+    async def list_links(self, caller: Caller, request: requests.ListLinks) -> JsonObject:
         """List outgoing links with their current rate, 30 s forecast, predictor, flows and samples."""
-        from novacron.security.access.resources import is_narrowed
+        from novacron.security.access.resources import is_restricted
 
         network = self._services.network
         names = {one["node_id"]: one["name"] for one in network.nodes()} if network else {}
         links = await self._dwcp.pba.view(request.history)
         for link in links:
             link["name"] = names.get(link["peer"]) or link["peer"][:8]
-            if is_narrowed(caller.principal.resources):
+            if is_restricted(caller.principal.resources):
                 link["flows"] = []
         return {"links": sorted(links, key=lambda link: link["name"])}
 
     @operation("transfer.list", "GET /transfers", action="transfer.read", answer="TransferList")
-    async def all(self, caller: Caller, request: requests.ListTransfers) -> JsonObject:
+    async def list_transfers(self, caller: Caller, request: requests.ListTransfers) -> JsonObject:
         """List the active and recent transfers that the caller may see, newest first."""
         from novacron.security.access.policy import decide
 
         found = [
             transfer
             for transfer in self._dwcp.transfers.registry
-            if decide(caller.principal, "transfer.read", self._concerned(transfer)).allowed
+            if decide(caller.principal, "transfer.read", self._resources_of(transfer)).allowed
         ]
         if request.state != "all":
             ended = request.state == "ended"
@@ -70,7 +70,7 @@ class Transfers(Group):
     @operation("transfer.read", "GET /transfers/{id}", answer="Transfer")
     async def view(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
         """Get one transfer: progress, rate, encoding decisions and errors."""
-        return self._named(caller, request, "transfer.read").view()
+        return self._find_transfer(caller, request, "transfer.read").view()
 
     @operation("transfer.start", "POST /transfers", answer="Transfer", creates=True)
     async def start(self, caller: Caller, request: requests.TransferRequest) -> JsonObject:
@@ -85,9 +85,9 @@ class Transfers(Group):
 
         transfers = self._dwcp.transfers
         tenant = request.tenant or transfers.context.blocks.settings.tenant
-        options = _options(request, tenant)
+        options = _transfer_options(request, tenant)
         local = request.paths if request.direction == "send" else [request.path]
-        caller.allow(
+        caller.authorize(
             "transfer.start",
             [resources.tenant(tenant), *map(resources.directory, local)],
             f"a transfer for the tenant {tenant}",
@@ -95,13 +95,13 @@ class Transfers(Group):
         principal = caller.principal
         # Directory restrictions were checked on the path's text. That is safe only if no symlink is
         # followed, as in the configured directories.
-        anywhere = principal.role.allows(Role.ADMIN) and not resources.is_narrowed(
+        anywhere = principal.role.allows(Role.ADMIN) and not resources.is_restricted(
             principal.resources, "directory"
         )
         if not anywhere:
             for path in local:
                 if not transfers.context.confinement.contains(path):
-                    raise _outside(path, principal.role)
+                    raise _outside_directories_error(path, principal.role)
         # The check above only fails early. The transfer opens each directory itself without
         # following symlinks, so it cannot escape later.
         start = transfers.send if request.direction == "send" else transfers.receive
@@ -140,21 +140,21 @@ class Transfers(Group):
             )
         return dwcp
 
-    def _named(self, caller: Caller, request: requests.OfTransfer, action: str) -> Transfer:
+    def _find_transfer(self, caller: Caller, request: requests.OfTransfer, action: str) -> Transfer:
         """Find the requested transfer, make it the audit target and authorise *action* on it."""
         transfer = self._dwcp.transfers.registry.find(request.id)
         caller.target = transfer.id.hex()
-        caller.allow(action, self._concerned(transfer), f"{action} of {transfer.id.hex()}")
+        caller.authorize(action, self._resources_of(transfer), f"{action} of {transfer.id.hex()}")
         return transfer
 
     async def _control(
         self, caller: Caller, request: requests.OfTransfer, action: str, limit_bps: int = 0
     ) -> JsonObject:
-        transfer = self._named(caller, request, f"transfer.{action}")
+        transfer = self._find_transfer(caller, request, f"transfer.{action}")
         await transfer.control(action, limit_bps)
         return transfer.view()
 
-    def _concerned(self, transfer: Transfer) -> list[str]:
+    def _resources_of(self, transfer: Transfer) -> list[str]:
         """Return the directories and tenant of *transfer*, which determine who may access it."""
         from novacron.security.access import resources
 
@@ -166,7 +166,7 @@ class Transfers(Group):
         return found
 
 
-def _outside(path: str, role: Role) -> ForbiddenError:
+def _outside_directories_error(path: str, role: Role) -> ForbiddenError:
     from novacron.security import Role
 
     narrowed = role.allows(Role.ADMIN)
@@ -181,32 +181,32 @@ def _outside(path: str, role: Role) -> ForbiddenError:
     )
 
 
-def _options(wanted: requests.TransferRequest, tenant: str) -> TransferOptions:
+def _transfer_options(request: requests.TransferRequest, tenant: str) -> TransferOptions:
     """Validate a transfer request and return its options, or raise InvalidRequestError."""
     from novacron.dwcp.amst.transfers.options import MAX_PATH_BYTES, TransferOptions
     from novacron.dwcp.hde import choice
 
-    sent = wanted.direction == "send"
+    sent = request.direction == "send"
     faults = []
-    named = [(f"body.paths.{i}", path, sent) for i, path in enumerate(wanted.paths)]
-    for where, path, local in (*named, ("body.path", wanted.path, not sent)):
+    named = [(f"body.paths.{i}", path, sent) for i, path in enumerate(request.paths)]
+    for where, path, local in (*named, ("body.path", request.path, not sent)):
         if not path or len(path.encode("utf-8", "surrogatepass")) > MAX_PATH_BYTES:
             faults.append((where, f"a path must be 1 to {MAX_PATH_BYTES} bytes long"))
         elif "\0" in path or any("\ud800" <= c <= "\udfff" for c in path):
             faults.append((where, "the path contains invalid characters"))
         elif local and not path.startswith("/"):
             faults.append((where, "a local path must be absolute"))
-    fault = choice.fault_of(wanted.codec)
+    fault = choice.validate_codec(request.codec)
     if fault:
         faults.append(("body.codec", fault))
-    if wanted.codec and not sent:
+    if request.codec and not sent:
         faults.append(("body.codec", "only the sending node can choose the codec"))
-    if wanted.floor_bps and not sent:
+    if request.floor_bps and not sent:
         faults.append(("body.floor_bps", "only the sending node can set a minimum rate"))
-    if 0 < wanted.limit_bps < wanted.floor_bps:
+    if 0 < request.limit_bps < request.floor_bps:
         faults.append(("body.floor_bps", "the minimum rate exceeds the rate limit"))
     if faults:
         raise InvalidRequestError(faults)
-    given = wanted.model_dump(exclude={"direction", "node", "deadline_seconds"}, exclude_none=True)
-    deadline_at = time.time() + wanted.deadline_seconds if wanted.deadline_seconds else None
+    given = request.model_dump(exclude={"direction", "node", "deadline_seconds"}, exclude_none=True)
+    deadline_at = time.time() + request.deadline_seconds if request.deadline_seconds else None
     return TransferOptions(**given | {"tenant": tenant}, deadline_at=deadline_at)

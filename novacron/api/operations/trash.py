@@ -17,12 +17,12 @@ class Trash(Group):
     orchestrated = True
 
     @operation("trash.list", "GET /trash", action="vm.read", answer="TrashList")
-    async def all(self, caller: Caller, request: Nothing) -> JsonObject:
+    async def list_entries(self, caller: Caller, request: Nothing) -> JsonObject:
         """List this node's trash: data from restores, rollbacks, fail-overs and disk removals."""
         return await self._orchestration.trash.list()
 
     @operation("cluster.trash.list", "GET /cluster/trash", action="vm.read", answer="ClusterTrash")
-    async def of_cluster(self, caller: Caller, request: Nothing) -> JsonObject:
+    async def list_in_cluster(self, caller: Caller, request: Nothing) -> JsonObject:
         """List the trash of all reachable nodes."""
         orchestration = self._orchestration
         entries = list((await orchestration.trash.list())["entries"])
@@ -39,9 +39,9 @@ class Trash(Group):
     async def restore(self, caller: Caller, request: requests.RestoreTrashEntry) -> JsonObject:
         """Restore a trash entry. The replaced state goes to the trash; see the result's `trash`. An
         entry whose VM no longer exists becomes a new, stopped VM."""
-        return self._started(await self._orchestration.trash.restore(request, str(caller)))
+        return self._task_response(await self._orchestration.trash.restore(request, str(caller)))
 
     @operation("trash.purge", "DELETE /trash/{entry}")
     async def purge(self, caller: Caller, request: requests.OfTrashEntry) -> JsonObject:
         """Permanently delete a trash entry and free its space."""
-        return self._started(await self._orchestration.trash.purge(request, str(caller)))
+        return self._task_response(await self._orchestration.trash.purge(request, str(caller)))

@@ -15,7 +15,7 @@ from novacron.component import JsonObject
 if TYPE_CHECKING:
     from novacron.api.operations import requests
     from novacron.api.operations.caller import Caller
-    from novacron.cluster.authority_admission import Admission
+    from novacron.cluster.trust.authority_admission import Admission
 
 
 class Trust(Group):
@@ -51,11 +51,11 @@ class Trust(Group):
             **grant._asdict(),
             "left_out": list(grant.left_out),
             "notes": notes,
-            "not_after": documents.to_text(grant.not_after),
+            "not_after": documents.format_time(grant.not_after),
             "revocations": security.certificates.revocations.current.pem.decode(),
             "authority_node": self._services.identity.node_id,
             "peer": self._peer_address(),
-            "time": documents.to_text(security.now()),
+            "time": documents.format_time(security.now()),
         }
 
     @operation(
@@ -71,7 +71,7 @@ class Trust(Group):
         """Create a token that lets one host join the cluster. It is returned only once. Send the
         request to a node that holds the CA key: a voter, or the first node."""
         from novacron.api.operations.voter_addresses import other_voters, own_addresses
-        from novacron.cluster.addressed_token import encode
+        from novacron.cluster.trust.addressed_token import encode
 
         admission, name = await self._admission(), request.node_name or ""
         own = own_addresses(self._services) if request.with_addresses else None
@@ -82,7 +82,7 @@ class Trust(Group):
             admitting = [each.api for each in (voters if created.any_voter else [own])]
             token = encode(created.token, name, admitting, [each.peer for each in voters])
             created = created._replace(token=token)
-        expires = documents.to_text(created.expires)
+        expires = documents.format_time(created.expires)
         return {**created._asdict(), "expires": expires, "node_name": request.node_name}
 
     @operation(
@@ -116,10 +116,10 @@ class Trust(Group):
             raise NotHereError("cannot renew the certificate", why="the trust component is absent")
         await trust.renew()
         material = self._services.security.certificates.material
-        return {"serial": material.serial, "not_after": documents.to_text(material.not_after)}
+        return {"serial": material.serial, "not_after": documents.format_time(material.not_after)}
 
     @operation("anchor.list", "GET /audit/anchors", action="anchors.read", answer="AnchorList")
-    async def anchors(self, caller: Caller, request: requests.OfNode) -> JsonObject:
+    async def list_anchors(self, caller: Caller, request: requests.OfNode) -> JsonObject:
         """List the audit log anchors (checkpoints) in the shared database, newest first.
 
         Returns the last 5,000 of one node or the newest of each, and whether the table is
@@ -128,11 +128,11 @@ class Trust(Group):
         services = self._services
         if services.configuration.loaded.settings.database.engine != "postgresql":
             return {"shared": False, "append_only": None, "anchors": []}
-        from novacron.cluster.checkpoints import CheckpointTable
+        from novacron.cluster.anchoring.checkpoints import CheckpointTable
 
         table = CheckpointTable(services.database)
         found = await table.newest(request.node_id)
-        may_change = await table.may_change()
+        may_change = await table.is_mutable()
         # In a thread: thousands of entries would block the event loop.
         entries = await trio.to_thread.run_sync(lambda: [anchor.document() for anchor in found])
         return {"shared": True, "append_only": not may_change, "anchors": entries}
@@ -145,15 +145,15 @@ class Trust(Group):
         forgiving=False,
         gathered=True,
     )
-    async def audit(self, caller: Caller, request: requests.ReadAudit) -> JsonObject:
+    async def list_audit_records(self, caller: Caller, request: requests.ReadAudit) -> JsonObject:
         """List this node's audit records, newest first; pass `next` as `before` to continue."""
         from novacron.security.audit.export import Selection
-        from novacron.security.audit.pages import newest
+        from novacron.security.audit.pages import read_page
 
         directory = self._services.security.audit.directory
         selection = Selection(**request.model_dump(exclude={"before", "limit", "search"}))
         return await trio.to_thread.run_sync(
-            newest, directory, request.before, request.limit, request.search, selection
+            read_page, directory, request.before, request.limit, request.search, selection
         )
 
     def _peer_address(self) -> str:

@@ -17,15 +17,15 @@ class Vms(Group):
     orchestrated = True
 
     @operation("vm.list", "GET /vms", action="vm.read", answer="VmList")
-    async def all(self, caller: Caller, request: Nothing) -> JsonObject:
+    async def list_vms(self, caller: Caller, request: Nothing) -> JsonObject:
         """List this node's VMs, without their disks, NICs and snapshots."""
-        return {"vms": list(self._orchestration.machines.list())}
+        return {"vms": list(self._orchestration.vms.list())}
 
     @operation("vm.read", "GET /vms/{vm}", answer="Vm")
     async def view(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Get one VM with its state, disks, NICs and snapshots."""
         stranded = await self._orchestration.failover.stranded.view(request.vm)
-        return stranded or await self._orchestration.machines.view(request.vm)
+        return stranded or await self._orchestration.vms.view(request.vm)
 
     @operation("vm.create", "POST /vms")
     async def create(self, caller: Caller, request: requests.CreateVm) -> JsonObject:
@@ -42,60 +42,62 @@ class Vms(Group):
     @operation("vm.delete", "DELETE /vms/{vm}")
     async def delete(self, caller: Caller, request: requests.DeleteVm) -> JsonObject:
         """Delete a VM with its disks and snapshots. A running VM requires `force`."""
-        return self._started(await self._orchestration.machines.delete(request, str(caller)))
+        return self._task_response(await self._orchestration.vms.delete(request, str(caller)))
 
     @operation("vm.start", "POST /vms/{vm}/start")
     async def start(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Start a VM."""
-        return self._started(await self._orchestration.machines.start(request, str(caller)))
+        return self._task_response(await self._orchestration.vms.start(request, str(caller)))
 
     @operation("vm.stop", "POST /vms/{vm}/stop")
     async def stop(self, caller: Caller, request: requests.StopVm) -> JsonObject:
         """Shut down the guest gracefully; with `force`, power off the VM immediately."""
-        return self._started(await self._orchestration.machines.stop(request, str(caller)))
+        return self._task_response(await self._orchestration.vms.stop(request, str(caller)))
 
     @operation("vm.restart", "POST /vms/{vm}/restart")
     async def restart(self, caller: Caller, request: requests.RestartVm) -> JsonObject:
         """Shut down a VM and start it again; with `force`, skip the graceful shutdown."""
-        return self._started(await self._orchestration.machines.restart(request, str(caller)))
+        return self._task_response(await self._orchestration.vms.restart(request, str(caller)))
 
     @operation("vm.pause", "POST /vms/{vm}/pause", answer="Vm")
     async def pause(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Pause a VM's vCPUs. Its memory is preserved."""
-        return await self._orchestration.machines.pause(request)
+        return await self._orchestration.vms.pause(request)
 
     @operation("vm.resume", "POST /vms/{vm}/resume", answer="Vm")
     async def resume(self, caller: Caller, request: requests.OfVm) -> JsonObject:
         """Resume a paused VM."""
-        return await self._orchestration.machines.resume(request)
+        return await self._orchestration.vms.resume(request)
 
     @operation("vm.snapshot", "POST /vms/{vm}/snapshots")
     async def snapshot(self, caller: Caller, request: requests.TakeSnapshot) -> JsonObject:
         """Create a snapshot of a VM."""
-        return self._started(await self._orchestration.machines.snapshot(request, str(caller)))
+        return self._task_response(await self._orchestration.vms.snapshot(request, str(caller)))
 
     @operation("vm.restore", "POST /vms/{vm}/restore")
     async def restore(self, caller: Caller, request: requests.RestoreSnapshot) -> JsonObject:
         """Restore a VM from a snapshot. Later writes go to the trash; see the result's `trash`."""
-        return self._started(await self._orchestration.machines.restore(request, str(caller)))
+        return self._task_response(await self._orchestration.vms.restore(request, str(caller)))
 
     @operation("vm.snapshot.delete", "DELETE /vms/{vm}/snapshots/{snapshot}")
     async def delete_snapshot(self, caller: Caller, request: requests.DeleteSnapshot) -> JsonObject:
         """Delete a snapshot. The VM's current state is unchanged."""
-        return self._started(
-            await self._orchestration.machines.delete_snapshot(request, str(caller))
+        return self._task_response(
+            await self._orchestration.vms.delete_snapshot(request, str(caller))
         )
 
     @operation("vm.clone", "POST /vms/{vm}/clone")
     async def clone(self, caller: Caller, request: requests.CloneVm) -> JsonObject:
         """Clone a VM or one of its snapshots. The task's result has the clone's `id` and `name`."""
-        return self._started(await self._orchestration.machines.clone(request, str(caller)))
+        return self._task_response(await self._orchestration.vms.clone(request, str(caller)))
 
     @operation("vm.migrate", "POST /vms/{vm}/migrate")
     async def migrate(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
         """Migrate a VM to another node of the cluster, live if it is running. The task's result has
         `seconds` and `downtime_seconds`."""
-        return self._started(await self._orchestration.migration.migrate(request, str(caller)))
+        return self._task_response(
+            await self._orchestration.migration.migrate(request, str(caller))
+        )
 
     @operation(
         "vm.migrate.plan",
@@ -111,30 +113,30 @@ class Vms(Group):
     @operation("vm.disk.add", "POST /vms/{vm}/disks")
     async def add_disk(self, caller: Caller, request: requests.AddDisk) -> JsonObject:
         """Add an empty disk to a VM."""
-        return self._started(await self._orchestration.machines.add_disk(request, str(caller)))
+        return self._task_response(await self._orchestration.vms.add_disk(request, str(caller)))
 
     @operation("vm.disk.resize", "PATCH /vms/{vm}/disks/{disk}")
     async def resize_disk(self, caller: Caller, request: requests.ResizeDisk) -> JsonObject:
         """Grow a VM's disk."""
-        return self._started(await self._orchestration.machines.resize_disk(request, str(caller)))
+        return self._task_response(await self._orchestration.vms.resize_disk(request, str(caller)))
 
     @operation("vm.disk.remove", "DELETE /vms/{vm}/disks/{disk}")
     async def remove_disk(self, caller: Caller, request: requests.RemoveDisk) -> JsonObject:
         """Remove a disk from a VM. Its content goes to the trash; see the result's `trash`."""
-        return self._started(await self._orchestration.machines.remove_disk(request, str(caller)))
+        return self._task_response(await self._orchestration.vms.remove_disk(request, str(caller)))
 
     @operation("vm.exec", "POST /vms/{vm}/exec", answer="Executed", lasts="timeout")
     async def execute(self, caller: Caller, request: requests.Execute) -> JsonObject:
         """Run a command in the guest through the guest agent and return its output."""
-        return await self._orchestration.machines.execute(request)
+        return await self._orchestration.vms.execute(request)
 
     @operation("vm.log", "GET /vms/{vm}/log", answer="ConsoleLog")
     async def log(self, caller: Caller, request: requests.ReadLog) -> JsonObject:
         """Get the tail of a VM's serial console log."""
-        return await self._orchestration.machines.log(request)
+        return await self._orchestration.vms.log(request)
 
     @operation("vm.usage", "GET /vms/{vm}/usage", action="vm.read", answer="UsageHistory")
     async def usage(self, caller: Caller, request: requests.ReadVmUsage) -> JsonObject:
         """Get a VM's CPU, memory, disk and network usage history on this node."""
-        machine = await self._orchestration.machines.view(request.vm)
-        return self._orchestration.usage.view(request.span, machine["id"])
+        vm = await self._orchestration.vms.view(request.vm)
+        return self._orchestration.usage.view(request.span, vm["id"])

@@ -12,7 +12,7 @@ from novacron.api.operations.operation import Operation
 from novacron.http.asgi import SECURITY_HEADERS, Message, Receive, Scope, Send, find_header
 from novacron.security import Principal
 
-LINGER = 1.0
+LINGER_SECONDS = 1.0
 """How long to read and discard a rejected body before closing the connection. An immediate close
 sends a reset, which can overtake the error response (RFC 9112 9.6)."""
 LINGER_BYTES = 8 * 1024 * 1024
@@ -38,7 +38,7 @@ class Call:
         self.scope["state"]["request_id"] = self.id
         self.route = ""
         """The path template; set after authentication and rate limiting."""
-        parent = spans.parent_in(find_header(scope["headers"], b"traceparent"))
+        parent = spans.parse_traceparent(find_header(scope["headers"], b"traceparent"))
         self.span = spans.begin(self.method, "server", parent)
         self.principal: Principal | None = None
         self.caller: Caller | None = None
@@ -66,13 +66,13 @@ class Call:
             message = {**message, "body": b""}
         await self._send(message)
 
-    def describe_span(self) -> None:
+    def annotate_span(self) -> None:
         if (span := self.span) is None:
             return
         # Unauthenticated calls must not flood the trace collector.
         span.sampled &= bool(self.route)
         span.name = f"{self.method} {self.route}"
-        span.note(request=self.id, caller=str(self.caller or ""))
+        span.set_attributes(request=self.id, caller=str(self.caller or ""))
         span.attributes |= {
             "http.request.method": self.method,
             "http.route": self.route,
@@ -84,7 +84,7 @@ class Call:
             span.error = f"status {self.status}" if self.status >= 500 else ""
 
 
-def replay(body: bytes, receive: Receive) -> Receive:
+def replay_body(body: bytes, receive: Receive) -> Receive:
     """Return an ASGI ``receive`` that yields *body* once, then delegates to *receive*."""
     given = False
 
@@ -98,7 +98,7 @@ def replay(body: bytes, receive: Receive) -> Receive:
     return replayed
 
 
-def lingering(send: Send, receive: Receive) -> Send:
+def linger_on_close(send: Send, receive: Receive) -> Send:
     """Return an ASGI ``send`` that discards the unread request body before ending the response."""
 
     async def send_then_drop(message: Message) -> None:
@@ -107,7 +107,7 @@ def lingering(send: Send, receive: Receive) -> Send:
             return
         await send({**message, "more_body": True})
         dropped = 0
-        with trio.move_on_after(LINGER):
+        with trio.move_on_after(LINGER_SECONDS):
             while dropped < LINGER_BYTES:
                 more = await receive()
                 dropped += len(more.get("body", b""))

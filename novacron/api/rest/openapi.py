@@ -56,7 +56,7 @@ PROBLEM = {
 }
 
 
-def document(operations: Iterable[Operation]) -> dict[str, Any]:
+def build_document(operations: Iterable[Operation]) -> dict[str, Any]:
     """Build the OpenAPI document for *operations*, with request and response schemas."""
     # Imported here to avoid an import cycle.
     from novacron.api.websocket.streams import Streams
@@ -64,7 +64,7 @@ def document(operations: Iterable[Operation]) -> dict[str, Any]:
     schemas: dict[str, Any] = {"Problem": PROBLEM}
     paths: dict[str, Any] = {}
     for operation in operations:
-        described = _described(operation, schemas)
+        described = _describe_operation(operation, schemas)
         paths.setdefault(PREFIX + operation.path, {})[operation.method.lower()] = described
     return {
         "openapi": "3.1.0",
@@ -79,34 +79,36 @@ def document(operations: Iterable[Operation]) -> dict[str, Any]:
         },
         "x-novacron": {
             "roles": ["viewer", "operator", "admin", "node"],
-            "streams": [row.described(PREFIX) for row in Streams(cast("Services", None)).rows()],
+            "streams": [
+                row.describe(PREFIX) for row in Streams(cast("Services", None)).list_operations()
+            ],
         },
     }
 
 
-def parameters(record: type[BaseModel], in_path: Container[str]) -> list[dict[str, Any]]:
+def record_parameters(record: type[BaseModel], in_path: Container[str]) -> list[dict[str, Any]]:
     """Return the fields of *record* as OpenAPI path or query parameters."""
     schema = record.model_json_schema(ref_template=REFERENCE)
     return [
-        _parameter(name, of, schema, name in in_path)
+        _describe_parameter(name, of, schema, name in in_path)
         for name, of in schema.get("properties", {}).items()
     ]
 
 
-def _described(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
+def _describe_operation(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
     """Return the OpenAPI description of *operation*, adding its schemas to *schemas*."""
     name, rule = operation.request, RULES[operation.action]
     _, made = models_json_schema(
         [(operation.request_record(), "validation"), (operation.answer_record(), "serialization")],
         ref_template=REFERENCE,
     )
-    asked = made["$defs"].pop(name)
+    request_schema = made["$defs"].pop(name)
     schemas.update(made["$defs"])
     described: dict[str, Any] = {
         "operationId": operation.name,
         "summary": operation.name.replace(".", " "),
         "description": inspect.getdoc(operation.handler),
-        "parameters": _parameters(operation, asked),
+        "parameters": _describe_parameters(operation, request_schema),
         "responses": {
             str(operation.status): {
                 "description": "Task started" if operation.status == 202 else "Success",
@@ -122,7 +124,7 @@ def _described(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
         "security": [{"token": []}] + ([{"certificate": []}] if rule.node else []),
         "x-role": rule.role.value if rule.role is not None else "",
     }
-    if operation.has_body and (body := _body(operation, asked)):
+    if operation.has_body and (body := _body_schema(operation, request_schema)):
         schemas[name] = body
         described["requestBody"] = {
             "required": bool(body.get("required")),
@@ -135,21 +137,23 @@ def json_content(name: str) -> dict[str, Any]:
     return {"application/json": {"schema": {"$ref": REFERENCE.format(model=name)}}}
 
 
-def _parameters(operation: Operation, asked: dict[str, Any]) -> list[dict[str, Any]]:
+def _describe_parameters(
+    operation: Operation, request_schema: dict[str, Any]
+) -> list[dict[str, Any]]:
     return [
-        _parameter(name, schema, asked, name in operation.in_path)
-        for name, schema in asked.get("properties", {}).items()
-        if name in operation.in_path or not operation.has_body
+        _describe_parameter(name, schema, request_schema, name in operation.path_fields)
+        for name, schema in request_schema.get("properties", {}).items()
+        if name in operation.path_fields or not operation.has_body
     ]
 
 
-def _parameter(
-    name: str, schema: dict[str, Any], asked: dict[str, Any], in_path: bool
+def _describe_parameter(
+    name: str, schema: dict[str, Any], request_schema: dict[str, Any], in_path: bool
 ) -> dict[str, Any]:
     return {
         "name": name,
         "in": "path" if in_path else "query",
-        "required": name in asked.get("required", ()),
+        "required": name in request_schema.get("required", ()),
         "description": schema.get("description", ""),
         "schema": {
             key: value for key, value in schema.items() if key not in ("description", "title")
@@ -157,16 +161,16 @@ def _parameter(
     }
 
 
-def _body(operation: Operation, asked: dict[str, Any]) -> dict[str, Any] | None:
+def _body_schema(operation: Operation, request_schema: dict[str, Any]) -> dict[str, Any] | None:
     """Return the request schema without its path fields, or None if no fields remain."""
     properties = {
         name: schema
-        for name, schema in asked.get("properties", {}).items()
-        if name not in operation.in_path
+        for name, schema in request_schema.get("properties", {}).items()
+        if name not in operation.path_fields
     }
     if not properties:
         return None
-    required = [name for name in asked.get("required", ()) if name in properties]
-    body = {**asked, "properties": properties}
+    required = [name for name in request_schema.get("required", ()) if name in properties]
+    body = {**request_schema, "properties": properties}
     body.pop("required", None)
     return {**body, "required": required} if required else body

@@ -22,14 +22,14 @@ from novacron.http.asgi import (
 )
 
 if TYPE_CHECKING:
-    from novacron.api.rest.gate import Gate
+    from novacron.api.gate import Gate
     from novacron.http.reverse_proxy import ReverseProxy
 
 PROBES = ("/livez", "/readyz", "/startupz")
 GRPC = (b"application/grpc", b"application/grpc+proto")
 
 
-class Front:
+class Frontend:
     """Serves the probes, and passes all other requests to gRPC or to *inner*."""
 
     def __init__(self, node: NodeView, inner: Gate) -> None:
@@ -44,11 +44,11 @@ class Front:
         if scope["type"] != "http":
             return
         if (proxy := self.reverse_proxy) is not None:
-            if await proxy.redirected(scope, send):
+            if await proxy.redirect_bare_prefix(scope, send):
                 return
             proxy.rewrite(scope)
         if scope["path"] in PROBES:
-            await self._probe(scope, send)
+            await self._serve_probe(scope, send)
         elif (
             scope.get("http_version") == "2"
             and find_header(scope["headers"], b"content-type") in GRPC
@@ -60,10 +60,10 @@ class Front:
     async def _load_grpc(self) -> AsgiApp:
         """Import the gRPC service on first use, in a thread, to keep protobuf out of boot."""
         service = await trio.to_thread.run_sync(import_module, "novacron.api.grpc.service")
-        self._grpc = self._grpc or service.Grpc(self._inner, self.verdict)
+        self._grpc = self._grpc or service.Grpc(self._inner, self.check_probe)
         return self._grpc
 
-    async def _probe(self, scope: Scope, send: Send) -> None:
+    async def _serve_probe(self, scope: Scope, send: Send) -> None:
         if scope["method"] not in ("GET", "HEAD"):
             await respond_problem(
                 send,
@@ -74,10 +74,10 @@ class Front:
                 headers=[(b"allow", b"GET, HEAD")],
             )
             return
-        passed, state = self.verdict(scope["path"])
+        passed, state = self.check_probe(scope["path"])
         await respond_json(send, 200 if passed else 503, {"state": state})
 
-    def verdict(self, path: str) -> tuple[bool, str]:
+    def check_probe(self, path: str) -> tuple[bool, str]:
         """Return whether the probe at *path* passes, and the state that it reports."""
         node = self._node
         if path == "/livez":

@@ -52,7 +52,7 @@ STATUS: tuple[tuple[type[NovaCronError], int], ...] = (
 """The first matching class wins. The first five have a more specific HTTP status than their
 category; an error that matches none is an internal error (500)."""
 
-RETRY_AFTER = 1
+RETRY_AFTER_SECONDS = 1
 """Sent with 503. Short, because transient failures here are restarts and locks."""
 
 
@@ -97,7 +97,7 @@ def problem_of(error: NovaCronError) -> Problem:
     elif isinstance(error, StreamInvalidError):
         headers.append((b"sec-websocket-version", b"13"))  # RFC 6455, 4.4
     elif status == 503 and not in_doubt:
-        headers.append((b"retry-after", b"%d" % RETRY_AFTER))
+        headers.append((b"retry-after", b"%d" % RETRY_AFTER_SECONDS))
     members: dict[str, Any] = {
         "code": error.code,
         "remedy": error.remedy or None,
@@ -118,7 +118,7 @@ def problem_of(error: NovaCronError) -> Problem:
     )
 
 
-def incident_of(request_id: str) -> Problem:
+def incident_problem(request_id: str) -> Problem:
     """Return the problem document for an internal error, which reveals only the incident id."""
     return Problem(
         500,

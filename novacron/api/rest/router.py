@@ -9,14 +9,19 @@ from urllib.parse import parse_qsl
 import trio
 
 from novacron.api.errors import MethodError, NotHereError, PolicyError, RouteNotFoundError
-from novacron.api.operations import Operation, table
+from novacron.api.operations import Operation, build_table
 from novacron.api.operations.caller import Caller
-from novacron.api.operations.operation import Handler, matched, named_node, opened
+from novacron.api.operations.operation import (
+    Handler,
+    match_path,
+    split_vm_node,
+    wait_for_orchestration,
+)
 from novacron.api.rest.problems import problem_of, status_of
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, respond
-from novacron.http.server import Stopping
+from novacron.http.server import StopSignal
 from novacron.security.access.policy import RULES
 
 if TYPE_CHECKING:
@@ -26,7 +31,7 @@ if TYPE_CHECKING:
     from novacron.api.operations import requests
 
 PREFIX = "/api/v1"
-READ_PATIENCE_SECONDS = 4.0
+REMOTE_READ_TIMEOUT_SECONDS = 4.0
 """How long to wait for a VM's node before falling back to the VM's record in the cluster state."""
 _JSON = json.JSONEncoder(allow_nan=False, separators=(",", ":"))
 
@@ -37,13 +42,13 @@ class Router:
     def __init__(self, services: Services) -> None:
         self._services = services
         self.operations = (
-            *table(services),
+            *build_table(services),
             Operation(
                 "interface.read",
                 "access.read",
                 "GET",
                 "/openapi.json",
-                self._describe,
+                self._get_openapi,
                 answer="Interface",
                 forgiving=True,
             ),
@@ -62,7 +67,7 @@ class Router:
         allowed: set[str] = set()
         first = path.removeprefix(PREFIX + "/").partition("/")[0]
         for operation in self._by_first_part.get(first, ()):
-            found = matched(PREFIX + operation.path, path)
+            found = match_path(PREFIX + operation.path, path)
             if found is not None:
                 if operation.method == method:
                     return operation, found
@@ -78,7 +83,7 @@ class Router:
             f"method {method[:16]} is not allowed for {path}", allowed=", ".join(sorted(allowed))
         )
 
-    async def answer(
+    async def handle_request(
         self,
         operation: Operation,
         in_path: dict[str, str],
@@ -88,16 +93,16 @@ class Router:
     ) -> None:
         """Validate a request, run its operation and send the response. Internal errors propagate."""
         # Imported lazily to keep boot fast.
-        from novacron.api.rest.validation import read
+        from novacron.api.rest.validation import parse_request
 
         state = scope["state"]
         try:
             query = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
             # The gate has already read the whole body.
             body: bytes = (await receive())["body"]
-            in_path, node = named_node(in_path, state.get("node", ""))
-            check_node(operation, node)
-            request = read(operation, in_path, query, body)
+            in_path, node = split_vm_node(in_path, state.get("node", ""))
+            check_forwardable(operation, node)
+            request = parse_request(operation, in_path, query, body)
             content = await self.perform(operation, request, node, state)
         except NovaCronError as exc:
             if status_of(exc) == 500:
@@ -114,15 +119,15 @@ class Router:
         caller: Caller = state["caller"]
         handler = operation.handler
         if operation.orchestrated or node:
-            await opened(self._services)
-            handler = await self._placed(operation, caller, request, node)
+            await wait_for_orchestration(self._services)
+            handler = await self._select_handler(operation, caller, request, node)
         if operation.lasts:
             state["deadline"].deadline += getattr(request, operation.lasts)
         if operation.lasts == "wait" and "stopping" in state:
-            return await _unless_stopping(handler, caller, request, state["stopping"])
+            return await _poll_until_shutdown(handler, caller, request, state["stopping"])
         return await handler(caller, request)
 
-    async def _placed(
+    async def _select_handler(
         self, operation: Operation, caller: Caller, request: Any, node: str
     ) -> Handler:
         """Return the local handler, or one that forwards the call to its target node."""
@@ -141,35 +146,35 @@ class Router:
 
         def from_catalog(id: str) -> Handler:
             if operation.name != "vm.read":
-                raise stranded.refusal(id)
+                raise stranded.unavailable_error(id)
             by_id = request.model_copy(update={"vm": id})
             return lambda caller, request: operation.handler(caller, by_id)
 
         # Only these calls can refer to a VM whose node is down; others skip the lookup.
-        doubtful = vm and (node or not orchestration.machines.has(vm))
-        if doubtful and (id := await stranded.find(vm, node)):
+        may_be_stranded = vm and (node or not orchestration.vms.has(vm))
+        if may_be_stranded and (id := await stranded.find(vm, node)):
             return from_catalog(id)
-        owner = await forwarder.owner(request, caller.principal, node)
+        owner = await forwarder.find_owner(request, caller.principal, node)
         if owner is None:
             caller.here = bool(node)
             return operation.handler
 
-        async def ask(caller: Caller, request: Any) -> JsonObject:
+        async def forward(caller: Caller, request: Any) -> JsonObject:
             lasts = getattr(request, operation.lasts) if operation.lasts else 0.0
-            return await forwarder.ask(
-                owner, operation.name, request, caller.principal, lasts=lasts
+            return await forwarder.forward(
+                owner, operation.name, request, caller.principal, extra_seconds=lasts
             )
 
         async def read(caller: Caller, request: Any) -> JsonObject:
             # The session with a host that lost power stays open for a while.
-            with trio.move_on_after(READ_PATIENCE_SECONDS):
-                return await ask(caller, request)
+            with trio.move_on_after(REMOTE_READ_TIMEOUT_SECONDS):
+                return await forward(caller, request)
             id = await stranded.find(vm, node, live_first=False)
-            return await (from_catalog(id) if id else ask)(caller, request)
+            return await (from_catalog(id) if id else forward)(caller, request)
 
-        return read if operation.name == "vm.read" else ask
+        return read if operation.name == "vm.read" else forward
 
-    async def _describe(self, caller: Caller, request: requests.Nothing) -> JsonObject:
+    async def _get_openapi(self, caller: Caller, request: requests.Nothing) -> JsonObject:
         """Get the OpenAPI 3.1 document of this API."""
         path_prefix = self._services.configuration.loaded.settings.api.path_prefix
 
@@ -182,7 +187,7 @@ class Router:
         return await trio.to_thread.run_sync(describe, limiter=self._describing)
 
 
-def check_node(operation: Operation, node: str) -> None:
+def check_forwardable(operation: Operation, node: str) -> None:
     """Raise RouteNotFoundError if a *node* is given but *operation* cannot be forwarded."""
     if node and not operation.forwardable:
         raise RouteNotFoundError(
@@ -212,12 +217,12 @@ def check_policy(operations: Iterable[Operation]) -> None:
             )
 
 
-async def _unless_stopping(
-    handler: Handler, caller: Caller, request: Any, stopping: Stopping
+async def _poll_until_shutdown(
+    handler: Handler, caller: Caller, request: Any, stopping: StopSignal
 ) -> JsonObject:
     """Run a long-polling handler, but respond immediately if the node shuts down."""
     answer: JsonObject | None = None
-    with stopping.interrupts():
+    with stopping.cancel_scope():
         answer = await handler(caller, request)
     if answer is None:
         answer = await handler(caller, request.model_copy(update={"wait": 0.0}))

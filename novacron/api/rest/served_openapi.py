@@ -10,12 +10,12 @@ import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from novacron.api.operations import answers
+from novacron.api.gate import SESSION_PATH
+from novacron.api.operations import responses
 from novacron.api.operations.operation import Operation
-from novacron.api.rest.gate import SESSION
-from novacron.api.rest.openapi import document, json_content
+from novacron.api.rest.openapi import build_document, json_content
 from novacron.api.rest.router import PREFIX
-from novacron.api.websocket.streams import StreamRow, Streams
+from novacron.api.websocket.streams import StreamOperation, Streams
 from novacron.security.access.policy import RULES
 from novacron.vm.settings import REFERENCE_LIMITS
 
@@ -55,7 +55,7 @@ _SCHEMAS: Final = {
 
 def served_document(operations: Sequence[Operation], path_prefix: str) -> Object:
     """Build the OpenAPI document of all plain HTTP calls, served under *path_prefix*."""
-    made = document(operations)
+    made = build_document(operations)
     made["servers"] = [{"url": path_prefix.rstrip("/") or "/"}]
     paths, components = made["paths"], made["components"]
     schemas = components["schemas"]
@@ -63,27 +63,29 @@ def served_document(operations: Sequence[Operation], path_prefix: str) -> Object
         call = paths[PREFIX + operation.path][operation.method.lower()]
         components["responses"] = {"Problem": call["responses"]["default"]}
         call["responses"]["default"] = _ERROR
-        call["parameters"] += _headers(operation.action, forwardable=operation.forwardable)
+        call["parameters"] += _header_parameters(
+            operation.action, forwardable=operation.forwardable
+        )
         strict = operation.request_record().model_config.get("strict")
         if "requestBody" in call and operation.forgiving and not strict:
-            _admit_coercions(schemas[operation.request])
-    for row in Streams(cast("Services", None)).rows():
+            _allow_coercions(schemas[operation.request])
+    for row in Streams(cast("Services", None)).list_operations():
         if row.uploads or row.downloads:
             method = "put" if row.uploads else "get"
-            paths.setdefault(PREFIX + row.path, {})[method] = _file_call(row)
+            paths.setdefault(PREFIX + row.path, {})[method] = _describe_file_call(row)
     for calls in (*(path.values() for path in paths.values()), made["x-novacron"]["streams"]):
         for call in calls:
-            _admit_vm_at_node(call["parameters"])
+            _allow_vm_at_node(call["parameters"])
     for name, schema in schemas.items():
         _move_defaults(schema)
-        if hasattr(answers, name) and schema.get("additionalProperties") is False:
+        if hasattr(responses, name) and schema.get("additionalProperties") is False:
             # Later releases add fields, also to responses that an older node forwards.
             del schema["additionalProperties"]
     _add_probes_and_session(paths, schemas)
     return made
 
 
-def _headers(action: str, *, forwardable: bool) -> list[Object]:
+def _header_parameters(action: str, *, forwardable: bool) -> list[Object]:
     names = ["Novacron-Node"] * forwardable + ["Novacron-User"] * RULES[action].changes
     return [
         {
@@ -97,14 +99,15 @@ def _headers(action: str, *, forwardable: bool) -> list[Object]:
     ]
 
 
-def _file_call(row: StreamRow) -> Object:
+def _describe_file_call(row: StreamOperation) -> Object:
     """Describe a stream as a plain HTTP call whose request or response body is the file."""
     role = RULES[row.action].role
     call: Object = {
         "operationId": row.name,
         "summary": row.name.replace(".", " "),
         "description": row.request_record().__doc__,
-        "parameters": row.described(PREFIX)["parameters"] + _headers(row.action, forwardable=True),
+        "parameters": row.describe(PREFIX)["parameters"]
+        + _header_parameters(row.action, forwardable=True),
         "security": [{"token": []}],
         "x-role": role.value if role else "",
     }
@@ -129,16 +132,16 @@ def _add_probes_and_session(paths: Object, schemas: Object) -> None:
             "required": [member],
         }
     for path, (name, description) in _PROBES.items():
-        call = _simple_call(name, description, "Probe", needs_token=False)
+        call = _describe_simple_call(name, description, "Probe", needs_token=False)
         call["responses"]["503"] = {"description": "Probe failed", "content": json_content("Probe")}
         paths[path] = {"get": call}
-    paths[SESSION] = {
-        method: _simple_call(name, description, "Session", needs_token=method != "get")
+    paths[SESSION_PATH] = {
+        method: _describe_simple_call(name, description, "Session", needs_token=method != "get")
         for method, (name, description) in _SESSION_CALLS.items()
     }
 
 
-def _simple_call(name: str, description: str, answer: str, *, needs_token: bool) -> Object:
+def _describe_simple_call(name: str, description: str, answer: str, *, needs_token: bool) -> Object:
     return {
         "operationId": name,
         "summary": name.replace(".", " "),
@@ -152,14 +155,14 @@ def _simple_call(name: str, description: str, answer: str, *, needs_token: bool)
     }
 
 
-def _admit_vm_at_node(parameters: list[Object]) -> None:
+def _allow_vm_at_node(parameters: list[Object]) -> None:
     for parameter in parameters:
         if (parameter["name"], parameter["in"]) == ("vm", "path"):
             parameter["schema"] = {"type": "string", "pattern": _VM_AT_NODE}
             parameter["description"] += " Use NAME@NODE to specify its node."
 
 
-def _admit_coercions(schema: Object) -> None:
+def _allow_coercions(schema: Object) -> None:
     """Let nullable numeric fields accept strings and booleans, as the first release did."""
     for member in schema["properties"].values():
         if any(one.get("type") in ("integer", "number") for one in member.get("anyOf", ())):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from pydantic import ValidationError
 
 from novacron.api.errors import InvalidRequestError
-from novacron.api.rest.faults import message
+from novacron.api.rest.validation_messages import format_error
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from novacron.api.operations.operation import Operation
 
 
-def read(
+def parse_request(
     operation: Operation,
     path: Mapping[str, str],
     query: Iterable[tuple[str, str]],
@@ -36,14 +36,14 @@ def read(
         if record.model_fields.keys() == path.keys():
             body = b""
     if not operation.has_body:
-        return read_query(record, path, query)
+        return parse_query(record, path, query)
     faults = [(f"query.{name}"[:100], "parameters must be sent in the body") for name, _ in query]
-    given = _object(body)
+    given = _parse_json_object(body)
     faults += [(f"body.{name}", "already given in the path") for name in path if name in given]
     text = json.dumps({**given, **path})
     # Strict: a number sent as a JSON string is an error, but the first release accepted some.
     strict = None if operation.forgiving else True
-    return _made(
+    return _validate(
         record,
         lambda record: record.model_validate_json(text, strict=strict),
         faults,
@@ -52,7 +52,7 @@ def read(
     )
 
 
-def read_query(
+def parse_query(
     record: type[BaseModel], path: Mapping[str, str], query: Iterable[tuple[str, str]]
 ) -> BaseModel:
     """Build a *record* from path and query strings, or raise InvalidRequestError."""
@@ -64,21 +64,23 @@ def read_query(
             faults.append((f"query.{name}"[:100], f"already given in the {where}"))
         else:
             given[name] = text
-    return _made(record, lambda record: record.model_validate_strings(given), faults, path, "query")
+    return _validate(
+        record, lambda record: record.model_validate_strings(given), faults, path, "query"
+    )
 
 
-def read_fields(record: type[BaseModel], fields: Mapping[str, Any]) -> BaseModel:
+def parse_fields(record: type[BaseModel], fields: Mapping[str, Any]) -> BaseModel:
     """Build a *record* from the fields of one message, or raise InvalidRequestError."""
     try:
         text = json.dumps(fields, allow_nan=False)
     except ValueError:
         raise InvalidRequestError([("message", "numbers must be finite")]) from None
-    return _made(record, lambda record: record.model_validate_json(text), [], {}, "message")
+    return _validate(record, lambda record: record.model_validate_json(text), [], {}, "message")
 
 
-def _made(
+def _validate(
     record: type[BaseModel],
-    make: Callable[[type[BaseModel]], BaseModel],
+    validate: Callable[[type[BaseModel]], BaseModel],
     faults: list[tuple[str, str]],
     path: Mapping[str, str],
     place: str,
@@ -86,12 +88,12 @@ def _made(
     """Call *validate*, and raise InvalidRequestError with *faults* plus any errors it finds.
     *place* is the location reported for fields that are not in *path*."""
     try:
-        found = make(record)
+        found = validate(record)
     except ValidationError as exc:
         for error in exc.errors(include_url=False):
             first = str(error["loc"][0]) if error["loc"] else ""
             where = ".".join(["path" if first in path else place, *map(str, error["loc"])])
-            faults.append((where[:200], message(record, error)))
+            faults.append((where[:200], format_error(record, error)))
         # Not chained: the original error quotes the input, which may contain a secret.
         raise InvalidRequestError(faults) from None
     if faults:
@@ -99,12 +101,12 @@ def _made(
     return found
 
 
-def _object(body: bytes) -> dict[str, Any]:
+def _parse_json_object(body: bytes) -> dict[str, Any]:
     """Parse *body* as a JSON object; an empty body is an empty object."""
     if not body.strip():
         return {}
     try:
-        found = json.loads(body, parse_constant=_refuse)
+        found = json.loads(body, parse_constant=_reject_constant)
     except (ValueError, RecursionError) as exc:
         # Report only the position, never the text.
         where = f" at line {exc.lineno}" if isinstance(exc, json.JSONDecodeError) else ""
@@ -114,5 +116,5 @@ def _object(body: bytes) -> dict[str, Any]:
     return found
 
 
-def _refuse(constant: str) -> NoReturn:
+def _reject_constant(constant: str) -> NoReturn:
     raise ValueError(constant)

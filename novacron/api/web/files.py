@@ -34,28 +34,28 @@ _TYPES = {
 
 class _File(Record):
     plain: bytes
-    packed: bytes
-    tag: bytes
+    gzipped: bytes
+    etag: bytes
     type: bytes
 
 
-async def serve(scope: Scope, send: Send) -> None:
+async def serve_file(scope: Scope, send: Send) -> None:
     """Serve a GET of ``/`` or ``/web/…``, or raise RouteNotFoundError for an unknown file."""
-    file = await trio.to_thread.run_sync(_read, scope["path"])
+    file = await trio.to_thread.run_sync(_load_file, scope["path"])
     headers = [
         (b"content-security-policy", POLICY),
         # Always revalidate, so that no browser mixes two releases after an upgrade.
         (b"cache-control", b"no-cache"),
-        (b"etag", file.tag),
+        (b"etag", file.etag),
         (b"vary", b"accept-encoding"),
         # With no-referrer, some browsers send the page's own origin as "null".
         (b"referrer-policy", b"same-origin"),
     ]
     status, body = 304, b""
-    if find_header(scope["headers"], b"if-none-match") != file.tag:
+    if find_header(scope["headers"], b"if-none-match") != file.etag:
         status, body = 200, file.plain
         if b"gzip" in (find_header(scope["headers"], b"accept-encoding") or b""):
-            body = file.packed
+            body = file.gzipped
             headers.append((b"content-encoding", b"gzip"))
         headers += [(b"content-type", file.type), (b"content-length", b"%d" % len(body))]
     await send({"type": "http.response.start", "status": status, "headers": headers})
@@ -63,15 +63,15 @@ async def serve(scope: Scope, send: Send) -> None:
 
 
 @cache
-def _paths() -> dict[str, Path]:
+def _list_files() -> dict[str, Path]:
     """Map URL paths to files, once, so that request paths never reach the file system."""
     found = {f"/web/{path.relative_to(PAGE)}": path for path in PAGE.rglob("*") if path.is_file()}
     return found | {"/": PAGE / "index.html"}
 
 
 @cache
-def _read(name: str) -> _File:
-    path = _paths().get(name)
+def _load_file(name: str) -> _File:
+    path = _list_files().get(name)
     if path is None:
         raise RouteNotFoundError(f"no route matches {name[:200]}", remedy="the web page is at /")
     plain = path.read_bytes()

@@ -21,10 +21,10 @@ from novacron.record import Record
 if TYPE_CHECKING:
     from novacron.security.audit.log import AuditLog
 
-LIFETIME = 12 * 3600
-PER_TOKEN = 32
+SESSION_LIFETIME_SECONDS = 12 * 3600
+MAX_SESSIONS_PER_TOKEN = 32
 """Beyond this, the token's oldest session ends."""
-MOST = 8192
+MAX_SESSIONS = 8192
 
 
 class _Login(Record):
@@ -41,26 +41,28 @@ class Sessions:
         # Nodes behind one host name, e.g. tunnels, must not overwrite each other's cookie.
         self._cookie = f"novacron-{node_id[:8]}"
         self._audit = audit
-        self._open: TTLCache[tuple[str, str], _Login] = TTLCache(MOST, LIFETIME, trio.current_time)
+        self._open: TTLCache[tuple[str, str], _Login] = TTLCache(
+            MAX_SESSIONS, SESSION_LIFETIME_SECONDS, trio.current_time
+        )
 
     def authorization(self, scope: Scope) -> bytes | None:
         """Return the Authorization header that the request's session cookie stands for, if any."""
-        login = self._open.get(self._key(scope))
+        login = self._open.get(self._session_key(scope))
         return login.authorization if login else None
 
     def origin(self, scope: Scope) -> str:
         """Return the origin of the page that opened the session; empty for a non-browser client."""
-        login = self._open.get(self._key(scope))
+        login = self._open.get(self._session_key(scope))
         return login.origin if login else ""
 
     def end(self, scope: Scope) -> None:
-        self._open.pop(self._key(scope), None)
+        self._open.pop(self._session_key(scope), None)
 
-    async def tell(self, scope: Scope, send: Send) -> None:
+    async def send_status(self, scope: Scope, send: Send) -> None:
         """Respond with whether the browser is logged in, without auditing a denial if it is not."""
         await respond_json(send, 200, {"open": self.authorization(scope) is not None})
 
-    async def answer(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def handle_request(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Log an authorised caller in (POST) or out (DELETE)."""
         method = scope["method"]
         if method not in ("POST", "DELETE"):
@@ -79,12 +81,12 @@ class Sessions:
             actor=str(scope["state"]["caller"]),
             target="web",
             outcome="success",
-            source=_source(scope),
+            source=_client_address(scope),
             details={"request": scope["state"]["request_id"]},
         )
         origin = (find_header(scope["headers"], b"origin") or b"").decode("latin-1").lower()[:300]
-        value = self._begin(token, _source(scope), origin) if token else ""
-        cookie = f"{self._cookie}={value}; Max-Age={LIFETIME if token else 0}"
+        value = self._create_session(token, _client_address(scope), origin) if token else ""
+        cookie = f"{self._cookie}={value}; Max-Age={SESSION_LIFETIME_SECONDS if token else 0}"
         # Without Path, it is the directory of the URL that the browser asked for (RFC 6265 5.1.4):
         # /api/v1 below whatever prefix a proxy has, also one that it strips.
         cookie += "; HttpOnly; SameSite=Strict"
@@ -93,24 +95,24 @@ class Sessions:
             cookie += "; Secure"
         await respond_json(send, 200, {"open": bool(token)}, [(b"set-cookie", cookie.encode())])
 
-    def _begin(self, header: bytes, source: str, origin: str) -> str:
+    def _create_session(self, header: bytes, source: str, origin: str) -> str:
         # Normalised, so that each spelling of a token does not get its own session limit.
         token = b"Bearer " + header.decode("latin-1").split()[-1].encode("latin-1")
         logins = ((key, self._open.get(key)) for key in list(self._open))
         same = [key for key, login in logins if login and login.authorization == token]
-        if len(same) >= PER_TOKEN:
+        if len(same) >= MAX_SESSIONS_PER_TOKEN:
             self._open.pop(same[0], None)
         value = secrets.token_urlsafe(32)
         self._open[value, address_key(source)] = _Login(token, origin)
         return value
 
-    def _key(self, scope: Scope) -> tuple[str, str]:
+    def _session_key(self, scope: Scope) -> tuple[str, str]:
         # http.cookies drops all cookies if another program on this host set a malformed one.
         text = b";".join(value for name, value in scope["headers"] if name == b"cookie")
         pairs = (pair.strip().partition("=") for pair in text.decode("latin-1").split(";"))
         value = next((value for name, _, value in pairs if name == self._cookie), "")
-        return value, address_key(_source(scope))
+        return value, address_key(_client_address(scope))
 
 
-def _source(scope: Scope) -> str:
+def _client_address(scope: Scope) -> str:
     return str(scope["client"][0]) if scope.get("client") else ""

@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
-READ = 65536
-HELD = 256 * 1024
+READ_SIZE_BYTES = 65536
+MAX_BUFFER_BYTES = 256 * 1024
 """Per client. A slower client loses the oldest output rather than stall the guest or others."""
 
 
@@ -16,25 +16,23 @@ class Consoles:
     """The serial consoles that have clients attached, by VM id."""
 
     def __init__(self) -> None:
-        self._open: dict[str, _Line] = {}
+        self._open: dict[str, _SharedConnection] = {}
         self._opening = trio.Lock()
 
-    async def join(
-        self, machine: str, connect: Callable[[], Awaitable[trio.abc.Stream]]
-    ) -> Console:
+    async def attach(self, vm: str, connect: Callable[[], Awaitable[trio.abc.Stream]]) -> Console:
         """Attach a client to the console of *vm*, calling *connect* if it is the first."""
         async with self._opening:
-            line = self._open.get(machine)
+            line = self._open.get(vm)
             if line is None or line.ended:
-                line = self._open[machine] = _Line(await connect())
-            return Console(line, lambda: self._leave(machine, line))
+                line = self._open[vm] = _SharedConnection(await connect())
+            return Console(line, lambda: self._detach(vm, line))
 
-    def _leave(self, machine: str, line: _Line) -> None:
-        if not line.views and self._open.get(machine) is line:
-            del self._open[machine]
+    def _detach(self, vm: str, line: _SharedConnection) -> None:
+        if not line.views and self._open.get(vm) is line:
+            del self._open[vm]
 
 
-class _Line:
+class _SharedConnection:
     """The connection to one console. Clients take turns to read for all, so it needs no task."""
 
     def __init__(self, guest: trio.abc.Stream) -> None:
@@ -45,17 +43,17 @@ class _Line:
         self._reading = False
         self._changed = trio.Event()
 
-    async def turn(self) -> None:
+    async def read_or_wait(self) -> None:
         """Read from the console once, or wait for the client that is already reading."""
         if self._reading:
             await self._changed.wait()
             return
         self._reading = True
         try:
-            data = await self.guest.receive_some(READ)
+            data = await self.guest.receive_some(READ_SIZE_BYTES)
             self.ended = not data
             for view in self.views:
-                view.hold(bytes(data))
+                view.buffer_output(bytes(data))
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             self.ended = True
         finally:
@@ -67,24 +65,24 @@ class _Line:
 class Console(trio.abc.Stream):
     """One client's view of a console."""
 
-    def __init__(self, line: _Line, leave: Callable[[], None]) -> None:
+    def __init__(self, line: _SharedConnection, leave: Callable[[], None]) -> None:
         self._line = line
         self._leave = leave
-        self._held: deque[bytes] = deque()
+        self._buffer: deque[bytes] = deque()
         self._size = 0
         line.views.add(self)
 
-    def hold(self, data: bytes) -> None:
-        self._held.append(data)
+    def buffer_output(self, data: bytes) -> None:
+        self._buffer.append(data)
         self._size += len(data)
-        while self._size > HELD:
-            self._size -= len(self._held.popleft())
+        while self._size > MAX_BUFFER_BYTES:
+            self._size -= len(self._buffer.popleft())
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        while not self._held and not self._line.ended:
-            await self._line.turn()
-        found = b"".join(self._held)
-        self._held.clear()
+        while not self._buffer and not self._line.ended:
+            await self._line.read_or_wait()
+        found = b"".join(self._buffer)
+        self._buffer.clear()
         self._size = 0
         return found
 

@@ -11,7 +11,7 @@ import trio
 from novacron.api.errors import UpgradeRequiredError
 from novacron.api.rest.call import Disconnected
 from novacron.http.asgi import Receive, Scope, Send
-from novacron.http.websocket import cause_of
+from novacron.http.websocket import unwrap_group
 
 _HEADERS = ((b"content-type", b"application/octet-stream"), (b"content-disposition", b"attachment"))
 
@@ -43,7 +43,7 @@ class Download:
         Raises Disconnected if the client disconnects.
         """
         try:
-            with self._stopping.interrupts() as stop:
+            with self._stopping.cancel_scope() as stop:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(guard)
                     # The server silently discards data sent to a disconnected client.
@@ -51,7 +51,7 @@ class Download:
                     await work(self)
                     nursery.cancel_scope.cancel()
         except ExceptionGroup as group:
-            raise cause_of(group) from None
+            raise unwrap_group(group) from None
         if self._complete:
             await self._send({"type": "http.response.body", "body": b""})
         elif not stop.cancelled_caught:

@@ -17,16 +17,16 @@ import trio
 from novacron import observe
 from novacron.api.errors import FeedFullError
 from novacron.http.websocket import WebSocket, text_frames
-from novacron.orchestration.events import Event, Events
-from novacron.orchestration.hosts.restarts import read_patiently
+from novacron.orchestration.hosts.restarts import read_with_retry
+from novacron.tasks.events import Event, Events
 
 if TYPE_CHECKING:
     from novacron.api.task_events import TaskEvents
     from novacron.orchestration.requests import FollowEvents
 
-SHARE = 0.75
+MAX_CONNECTION_FRACTION = 0.75
 """Of connections and open files; the rest is reserved for calls and probes."""
-BATCH = 64
+BATCH_SIZE = 64
 """Events per write, and clients written to before yielding to other tasks."""
 TASK_WAIT_SECONDS = 20.0
 
@@ -48,10 +48,10 @@ class Feed:
 
     def __init__(self, max_connections: int) -> None:
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        self._most = int(SHARE * min(max_connections, files))
+        self._max_clients = int(MAX_CONNECTION_FRACTION * min(max_connections, files))
         self._count = 0
         self._up_to_date: set[_Client] = set()
-        self._turn = trio.Lock()
+        self._broadcast_lock = trio.Lock()
 
     async def serve(self, events: Events, request: FollowEvents, stream: WebSocket) -> None:
         """Stream the requested events until the client closes; raise FeedFullError at the limit."""
@@ -67,22 +67,22 @@ class Feed:
 
         async def follow(position: int | None) -> None:
             while not task.ended:
-                page = await read_patiently(partial(task.read, position, TASK_WAIT_SECONDS))
+                page = await read_with_retry(partial(task.read, position, TASK_WAIT_SECONDS))
                 position = page["next"]
                 for event in page["events"]:
-                    await stream.tell(event)
+                    await stream.send_json(event)
 
         await self._serve(stream, partial(follow, after))
 
     async def _serve(self, stream: WebSocket, *senders: Callable[[], Awaitable[None]]) -> None:
-        if self._count >= self._most:
+        if self._count >= self._max_clients:
             raise FeedFullError(
                 "too many event stream clients",
-                why=f"the limit is {self._most}, {SHARE:.0%} of the node's connections or open files",
+                why=f"the limit is {self._max_clients}, {MAX_CONNECTION_FRACTION:.0%} of the node's connections or open files",
                 remedy="raise api.max_connections and the limit of open files (LimitNOFILE=)",
                 key="api.max_connections",
             )
-        self._add(1)
+        self._adjust_count(1)
         try:
             await stream.accept()
             async with trio.open_nursery() as nursery:
@@ -92,7 +92,7 @@ class Feed:
                     pass
                 nursery.cancel_scope.cancel()
         finally:
-            self._add(-1)
+            self._adjust_count(-1)
 
     async def _catch_up(self, events: Events, client: _Client) -> None:
         while True:
@@ -101,9 +101,9 @@ class Feed:
                 found = events.since(client.position, *client.filters)
                 client.position = events.number - 1
                 if lost:
-                    await client.stream.tell({"lost": True})
+                    await client.stream.send_json({"lost": True})
                 for event in found:
-                    await client.stream.send(_text(event))
+                    await client.stream.send(_encode_event(event))
             client.behind = trio.Event()
             self._up_to_date.add(client)
             try:
@@ -113,24 +113,24 @@ class Feed:
 
     async def _broadcast(self, events: Events) -> None:
         """Send new events to all up-to-date clients. One client's task does this at a time."""
-        async with self._turn:
+        async with self._broadcast_lock:
             while True:
                 position, clients = events.number - 1, list(self._up_to_date)
-                for start in range(0, len(clients), BATCH):
-                    self._offer(
-                        events, self._up_to_date.intersection(clients[start : start + BATCH])
+                for start in range(0, len(clients), BATCH_SIZE):
+                    self._send_without_blocking(
+                        events, self._up_to_date.intersection(clients[start : start + BATCH_SIZE])
                     )
                     await trio.lowlevel.checkpoint()
-                await events.wait_past(position)
+                await events.wait_after(position)
 
-    def _offer(self, events: Events, clients: set[_Client]) -> None:
+    def _send_without_blocking(self, events: Events, clients: set[_Client]) -> None:
         @cache
         def frames(position: int, kind: str | None, name: str | None) -> bytes:
-            return text_frames(map(_text, events.since(position, kind, name)))
+            return text_frames(map(_encode_event, events.since(position, kind, name)))
 
         newest = events.number - 1
         for client in clients:
-            if newest - client.position <= BATCH and client.stream.offer(
+            if newest - client.position <= BATCH_SIZE and client.stream.try_send(
                 frames(client.position, *client.filters)
             ):
                 client.position = newest
@@ -138,10 +138,10 @@ class Feed:
                 self._up_to_date.remove(client)
                 client.behind.set()
 
-    def _add(self, clients: int) -> None:
+    def _adjust_count(self, clients: int) -> None:
         self._count += clients
         _followers.set(self._count)
 
 
-def _text(event: Event) -> str:
+def _encode_event(event: Event) -> str:
     return json.dumps(event._asdict(), separators=(",", ":"))

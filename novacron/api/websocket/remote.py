@@ -11,7 +11,7 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.http.websocket import MOST, StreamLostError
+from novacron.http.websocket import MAX_MESSAGE_BYTES, StreamLostError
 
 if TYPE_CHECKING:
     from novacron.api.websocket.streams import Upload
@@ -25,7 +25,7 @@ TEXT: Final = 2
 PROBLEM: Final = 3
 END: Final = 4
 """The client has closed or, in the other direction, the stream has completed."""
-PARTING: Final = 5.0
+CLOSE_TIMEOUT_SECONDS: Final = 5.0
 
 
 class Frames:
@@ -33,35 +33,35 @@ class Frames:
 
     def __init__(self, stream: trio.abc.HalfCloseableStream) -> None:
         self.stream = stream
-        self._held = bytearray()
+        self._buffer = bytearray()
 
     async def send(self, kind: int, content: bytes = b"") -> None:
         """Send one frame, or raise StreamLostError."""
         try:
             await self.stream.send_all(_HEAD.pack(kind, len(content)) + content)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as exc:
-            raise _lost(exc) from exc
+            raise _stream_lost_error(exc) from exc
 
     async def receive(self) -> tuple[int, bytes]:
         """Receive one frame, or raise StreamLostError, also on an unexpected EOF."""
-        kind, length = _HEAD.unpack(await self._take(_HEAD.size))
-        if length > MOST:
+        kind, length = _HEAD.unpack(await self._read_exactly(_HEAD.size))
+        if length > MAX_MESSAGE_BYTES:
             raise StreamLostError(
                 "stream between nodes failed", why=f"message too large ({length} bytes)"
             )
-        return kind, await self._take(length)
+        return kind, await self._read_exactly(length)
 
-    async def _take(self, length: int) -> bytes:
-        while len(self._held) < length:
+    async def _read_exactly(self, length: int) -> bytes:
+        while len(self._buffer) < length:
             try:
                 data = await self.stream.receive_some()
             except (trio.BrokenResourceError, trio.ClosedResourceError) as exc:
-                raise _lost(exc) from exc
+                raise _stream_lost_error(exc) from exc
             if not data:
                 raise StreamLostError("stream between nodes failed", why="closed by the peer")
-            self._held += data
-        taken = bytes(self._held[:length])
-        del self._held[:length]
+            self._buffer += data
+        taken = bytes(self._buffer[:length])
+        del self._buffer[:length]
         return taken
 
 
@@ -97,7 +97,7 @@ class RemoteStream:
 
     async def finish(self, problem: JsonObject | None) -> None:
         """Send the final status and wait for the peer to close."""
-        with trio.move_on_after(PARTING):
+        with trio.move_on_after(CLOSE_TIMEOUT_SECONDS):
             try:
                 if problem is None:
                     await self._frames.send(END)
@@ -115,13 +115,13 @@ async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream
 
     Raises the NovaCronError that the stream would raise locally.
     """
-    from novacron.orchestration.hosts.forwarder import PeerUnansweredError, error_of
+    from novacron.orchestration.hosts.forwarder import PeerUnansweredError, error_from_problem
 
     frames = Frames(remote)
     failure: NovaCronError | None = None
     uploaded = False
 
-    async def up() -> None:
+    async def relay_to_peer() -> None:
         nonlocal failure, uploaded
         try:
             while (message := await stream.receive()) is not None:
@@ -144,13 +144,13 @@ async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream
                 kind, content = await frames.receive()
                 if kind == ACCEPT:
                     await stream.accept()
-                    nursery.start_soon(up)
+                    nursery.start_soon(relay_to_peer)
                 elif kind == BYTES:
                     await stream.send(content)  # type: ignore[union-attr]
                 elif kind == TEXT:
-                    await stream.tell(json.loads(content))
+                    await stream.send_json(json.loads(content))
                 elif kind == PROBLEM:
-                    failure = error_of(json.loads(content))
+                    failure = error_from_problem(json.loads(content))
                     break
                 else:
                     break
@@ -167,7 +167,7 @@ async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream
         raise failure
 
 
-def told_of(error: NovaCronError, status: int) -> JsonObject:
+def error_to_json(error: NovaCronError, status: int) -> JsonObject:
     """Serialise *error* for the node that forwarded the call."""
     return {
         "status": status,
@@ -179,7 +179,7 @@ def told_of(error: NovaCronError, status: int) -> JsonObject:
     }
 
 
-def _lost(exc: Exception) -> StreamLostError:
+def _stream_lost_error(exc: Exception) -> StreamLostError:
     return StreamLostError(
         "lost the stream to the VM's node",
         why=str(exc) or "closed by the peer",

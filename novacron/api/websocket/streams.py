@@ -18,13 +18,13 @@ from urllib.parse import parse_qsl
 
 import trio
 
-from novacron.api.errors import GuestAwayError, StreamInvalidError, UnauthenticatedError
+from novacron.api.errors import GuestUnreachableError, StreamInvalidError, UnauthenticatedError
 from novacron.api.operations.operation import (
     Group,
-    matched,
-    named_node,
-    opened,
+    match_path,
     request_record,
+    split_vm_node,
+    wait_for_orchestration,
 )
 from novacron.api.rest.problems import problem_of, status_of
 from novacron.api.task_events import TaskEvents
@@ -34,7 +34,14 @@ from novacron.api.websocket.feed import Feed
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.http.asgi import Receive, Scope, Send, problem_document, respond_json, wants_websocket
-from novacron.http.websocket import MESSAGE, StoppingError, WebSocket, cause_of, converse, fault_of
+from novacron.http.websocket import (
+    MAX_PAYLOAD_BYTES,
+    StoppingError,
+    WebSocket,
+    handshake_problem,
+    serve_websocket,
+    unwrap_group,
+)
 from novacron.record import Record
 
 if TYPE_CHECKING:
@@ -46,7 +53,7 @@ if TYPE_CHECKING:
 
 STOPPED = "the node is shutting down; reconnect once it is back"
 
-RECHECK = 5.0
+TOKEN_RECHECK_SECONDS = 5.0
 
 END = '{"end": true}'
 
@@ -55,7 +62,7 @@ Handler = Callable[["Caller", Any, Any], Awaitable[None]]
 before ``accept`` becomes a normal error response."""
 
 
-class StreamRow(Record):
+class StreamOperation(Record):
     """One streaming operation. If its action is a change, its start and end are audited."""
 
     name: str
@@ -73,9 +80,9 @@ class StreamRow(Record):
     def request_record(self) -> type[BaseModel]:
         return request_record(self.request)
 
-    def described(self, prefix: str) -> JsonObject:
+    def describe(self, prefix: str) -> JsonObject:
         """Describe the stream for the OpenAPI document's ``x-novacron`` extension."""
-        from novacron.api.rest.openapi import parameters
+        from novacron.api.rest.openapi import record_parameters
 
         in_path = [part[1:-1] for part in self.path.split("/") if part.startswith("{")]
         return {
@@ -83,7 +90,7 @@ class StreamRow(Record):
             "path": prefix + self.path,
             "action": self.action,
             "description": inspect.getdoc(self.handler),
-            "parameters": parameters(self.request_record(), in_path),
+            "parameters": record_parameters(self.request_record(), in_path),
         }
 
 
@@ -112,11 +119,11 @@ class Streams(Group):
         self, caller: Caller, request: requests.OpenConsole, stream: WebSocket
     ) -> None:
         """Attach to the serial console, shared by all clients. Recent output is replayed first."""
-        machines = self._orchestration.machines
-        machine = (await machines.view(request.vm))["id"]
-        guest = await self._consoles.join(machine, partial(machines.console, machine))
+        machines = self._orchestration.vms
+        vm = (await machines.view(request.vm))["id"]
+        guest = await self._consoles.attach(vm, partial(machines.console, vm))
         async with guest:
-            shown = await machines.log(_log_of(request)) if request.replay else {"text": ""}
+            shown = await machines.log(_replay_request(request)) if request.replay else {"text": ""}
             await stream.accept()
             if shown["text"]:
                 await stream.send(shown["text"].encode())
@@ -124,19 +131,19 @@ class Streams(Group):
 
     async def screen(self, caller: Caller, request: requests.OfVm, stream: WebSocket) -> None:
         """Connect to the VM's display using the VNC protocol."""
-        guest = await self._orchestration.machines.screen(request.vm)
+        guest = await self._orchestration.vms.screen(request.vm)
         async with guest:
             await stream.accept()
             await _relay(stream, guest)
 
     async def port(self, caller: Caller, request: requests.OpenPort, stream: WebSocket) -> None:
         """Open a TCP connection to a port of the guest."""
-        machines: Any = self._orchestration.machines
+        machines: Any = self._orchestration.vms
         guest = await machines.port(request.vm, request.port)
         async with guest:
             await stream.accept()
             if not await _relay(stream, guest):
-                raise GuestAwayError(
+                raise GuestUnreachableError(
                     f"the connection to port {request.port} was interrupted",
                     why="the guest reset the connection, or closed it before reading all input",
                     remedy="check the program that listens on that port",
@@ -156,28 +163,28 @@ class Streams(Group):
             request.size,
             request.pool,
             str(caller),
-            _sent(stream),
+            _receive_upload(stream),
             request.file,
         )
-        await stream.tell(self._started(task))
+        await stream.send_json(self._task_response(task))
 
     async def import_vm(
         self, caller: Caller, request: requests.SendVm, stream: WebSocket | Upload
     ) -> None:
         """Import a VM from an exported archive, uploaded in the same way as an image."""
-        machines: Any = self._orchestration.machines
+        machines: Any = self._orchestration.vms
         await stream.accept()
         task = await machines.receive(
-            request.name or "", request.size, str(caller), _sent(stream), request.pool
+            request.name or "", request.size, str(caller), _receive_upload(stream), request.pool
         )
-        await stream.tell(self._started(task))
+        await stream.send_json(self._task_response(task))
 
     async def export_vm(self, caller: Caller, request: requests.OfVm, stream: WebSocket) -> None:
         """Export a VM as an archive, followed by `{"end": true, "sha256": …}`. A plain GET returns
         the archive as its body."""
         import hashlib
 
-        machines: Any = self._orchestration.machines
+        machines: Any = self._orchestration.vms
         found = hashlib.sha256()
         async with contextlib.aclosing(machines.send(request.vm, str(caller))) as chunks:
             # Read a chunk before accepting, so a failed export gets a normal error response.
@@ -185,13 +192,13 @@ class Streams(Group):
             await stream.accept()
             while chunk:
                 found.update(chunk)
-                for start in range(0, len(chunk), MESSAGE):
-                    await stream.send(bytes(chunk[start : start + MESSAGE]))
+                for start in range(0, len(chunk), MAX_PAYLOAD_BYTES):
+                    await stream.send(bytes(chunk[start : start + MAX_PAYLOAD_BYTES]))
                 chunk = await anext(chunks, b"")
-        await stream.tell({"end": True, "sha256": found.hexdigest()})
+        await stream.send_json({"end": True, "sha256": found.hexdigest()})
 
-    def rows(self) -> tuple[StreamRow, ...]:
-        row = StreamRow
+    def list_operations(self) -> tuple[StreamOperation, ...]:
+        row = StreamOperation
         one = "/vms/{vm}"
         return (
             row("event.follow", "vm.read", "/events", self.events, "FollowEvents", resumable=True),
@@ -210,66 +217,71 @@ class Streams(Group):
             ),
         )
 
-    def find(self, prefix: str, path: str) -> tuple[StreamRow, dict[str, str]] | None:
+    def find(self, prefix: str, path: str) -> tuple[StreamOperation, dict[str, str]] | None:
         """Return the stream operation at *path* and its path parameters, or None."""
-        for row in self.rows():
-            found = matched(prefix + row.path, path)
+        for row in self.list_operations():
+            found = match_path(prefix + row.path, path)
             if found is not None:
                 return row, found
         return None
 
     async def serve(
-        self, row: StreamRow, in_path: dict[str, str], scope: Scope, receive: Receive, send: Send
+        self,
+        row: StreamOperation,
+        in_path: dict[str, str],
+        scope: Scope,
+        receive: Receive,
+        send: Send,
     ) -> None:
         """Serve an authorised stream request. Errors before and after it opens propagate."""
-        from novacron.api.rest.validation import read_query
+        from novacron.api.rest.validation import parse_query
 
         uploaded = scope["method"] == "PUT"
         downloaded = row.downloads and not wants_websocket(scope["headers"])
-        if not uploaded and not downloaded and (fault := fault_of(scope)):
+        if not uploaded and not downloaded and (fault := handshake_problem(scope)):
             raise StreamInvalidError("cannot open the stream", why=fault)
         query = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
-        in_path, node = named_node(in_path, scope["state"].get("node", ""))
-        request = read_query(row.request_record(), in_path, query)
-        work = await self.placed(row, scope["state"]["caller"], request, node)
+        in_path, node = split_vm_node(in_path, scope["state"].get("node", ""))
+        request = parse_query(row.request_record(), in_path, query)
+        work = await self.select_handler(row, scope["state"]["caller"], request, node)
         if uploaded:
-            with scope["state"]["stopping"].interrupts() as stop:
+            with scope["state"]["stopping"].cancel_scope() as stop:
                 await work(Upload(scope, receive, send))
             if stop.cancelled_caught:
                 raise StoppingError(STOPPED)
             return
         if downloaded:
-            guard = partial(end_with_token, scope["state"]["authenticate"])
+            guard = partial(watch_token, scope["state"]["authenticate"])
             if not await Download(scope, receive, send).run(work, guard):
                 raise StoppingError(STOPPED)
             return
 
-        async def talk(stream: WebSocket) -> None:
-            stream.patient = not row.resumable
+        async def run_handler(stream: WebSocket) -> None:
+            stream.wait_for_slow = not row.resumable
             try:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(end_with_token, scope["state"]["authenticate"])
+                    nursery.start_soon(watch_token, scope["state"]["authenticate"])
                     await work(stream)
                     nursery.cancel_scope.cancel()
             except Exception as exc:
-                if isinstance(cause := cause_of(exc), NovaCronError):
-                    await _tell(stream, cause)
+                if isinstance(cause := unwrap_group(exc), NovaCronError):
+                    await _send_error(stream, cause)
                 raise
 
-        async def opening(message: Any) -> None:
+        async def send_handshake(message: Any) -> None:
             # An open stream has no deadline.
             scope["state"]["deadline"].deadline = math.inf
             await send(message)
 
-        await converse(scope, opening, talk, STOPPED)
+        await serve_websocket(scope, send_handshake, run_handler, STOPPED)
 
-    async def placed(
-        self, row: StreamRow, caller: Caller, request: BaseModel, node: str
+    async def select_handler(
+        self, row: StreamOperation, caller: Caller, request: BaseModel, node: str
     ) -> Callable[[Any], Awaitable[None]]:
         """Return a handler that runs the stream locally or relays it to its target node."""
-        await opened(self._services)
+        await wait_for_orchestration(self._services)
         forwarder = self._orchestration.forwarder
-        owner = await forwarder.owner(request, caller.principal, node)
+        owner = await forwarder.find_owner(request, caller.principal, node)
         caller.here = bool(node)
 
         async def work(stream: WebSocket | Upload) -> None:
@@ -283,12 +295,12 @@ class Streams(Group):
 
         return work
 
-    async def run(self, row: StreamRow, caller: Caller, request: Any, stream: Any) -> None:
+    async def run(self, row: StreamOperation, caller: Caller, request: Any, stream: Any) -> None:
         """Run the stream operation *row* on this node."""
         try:
             await row.handler(caller, request, stream)
         except OSError as exc:
-            raise GuestAwayError(
+            raise GuestUnreachableError(
                 "cannot connect to the VM",
                 why=exc.strerror or str(exc),
                 remedy="check the VM's state with `novacron vm show`",
@@ -302,29 +314,29 @@ class Upload:
         self._scope = scope
         self._receive = receive
         self._send = send
-        self._whole = False
+        self._complete = False
 
     async def accept(self) -> None:
         self._scope["state"]["deadline"].deadline = math.inf
 
     async def receive(self) -> bytes | str | None:
-        while not self._whole:
+        while not self._complete:
             message = await self._receive()
             if message["type"] == "http.disconnect":
                 return None
-            self._whole = not message.get("more_body", False)
+            self._complete = not message.get("more_body", False)
             if message["body"]:
                 return bytes(message["body"])
         return END
 
-    async def tell(self, content: Mapping[str, Any]) -> None:
+    async def send_json(self, content: Mapping[str, Any]) -> None:
         await respond_json(self._send, 202, content)
 
 
-async def end_with_token(authenticate: Callable[[], Awaitable[object]]) -> None:
+async def watch_token(authenticate: Callable[[], Awaitable[object]]) -> None:
     """Recheck the caller's token periodically; raise UnauthenticatedError once it is invalid."""
     while True:
-        await trio.sleep(RECHECK)
+        await trio.sleep(TOKEN_RECHECK_SECONDS)
         try:
             await authenticate()
         except UnauthenticatedError:
@@ -333,17 +345,17 @@ async def end_with_token(authenticate: Callable[[], Awaitable[object]]) -> None:
             continue  # An unavailable token database must not end a console session.
 
 
-async def _tell(stream: WebSocket, error: NovaCronError) -> None:
+async def _send_error(stream: WebSocket, error: NovaCronError) -> None:
     """Send the problem document as a message: a close frame has room for only 123 bytes."""
     if not stream.accepted or status_of(error) == 500:
         return
     problem = problem_of(error)
     document = problem_document(problem.status, problem.title, problem.detail, **problem.members)
     with trio.move_on_after(1):
-        await stream.tell({"error": document})
+        await stream.send_json({"error": document})
 
 
-async def _sent(stream: WebSocket | Upload) -> AsyncIterator[bytes]:
+async def _receive_upload(stream: WebSocket | Upload) -> AsyncIterator[bytes]:
     """Yield uploaded chunks up to the end marker; raise StreamInvalidError if it is missing."""
     while True:
         message = await stream.receive()
@@ -373,7 +385,7 @@ async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
     """Copy bytes between client and guest until either closes; return False if data was lost."""
     undelivered = reset = False
 
-    async def up() -> None:
+    async def copy_to_guest() -> None:
         nonlocal undelivered
         while (message := await stream.receive()) is not None:
             if isinstance(message, bytes):
@@ -389,7 +401,7 @@ async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
         nursery.cancel_scope.cancel()
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(up)
+        nursery.start_soon(copy_to_guest)
         try:
             while data := await guest.receive_some(65536):
                 await stream.send(bytes(data))
@@ -399,7 +411,7 @@ async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
     return not (undelivered or reset)
 
 
-def _log_of(request: requests.OpenConsole) -> requests.ReadLog:
+def _replay_request(request: requests.OpenConsole) -> requests.ReadLog:
     from novacron.orchestration.requests import ReadLog
 
     return ReadLog(vm=request.vm, bytes=request.replay)

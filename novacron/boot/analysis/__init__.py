@@ -53,15 +53,15 @@ def run(
     needed = 2 if kind == "diff" else 1
     wanted = wanted or ["-1"]
     if len(wanted) != needed:
-        return _complain(f"--analyze {kind} takes {needed} boot(s), not {len(wanted)}", 2)
+        return _print_error(f"--analyze {kind} takes {needed} boot(s), not {len(wanted)}", 2)
     if kind == "plot" and as_json:
-        return _complain("--analyze plot draws SVG; for JSON use --analyze json", 2)
+        return _print_error("--analyze plot draws SVG; for JSON use --analyze json", 2)
     try:
         reports = [store.find(selector) for selector in wanted]
     except ReportError as exc:
-        return _complain(str(exc), 1)
+        return _print_error(str(exc), 1)
     if kind == "diff" and reports[0].boot_id == reports[1].boot_id:
-        return _complain("--analyze diff needs two different boots", 2)
+        return _print_error("--analyze diff needs two different boots", 2)
     result = render(kind, *reports, as_json=as_json).rstrip("\n") + "\n"
     if output_path is None and kind == "plot" and sys.stdout.isatty():
         # Do not dump SVG source to a terminal.
@@ -70,16 +70,16 @@ def run(
         sys.stdout.write(result)
         return 0
     try:
-        with rights.writing(output_path):
+        with rights.as_writer(output_path):
             Path(output_path).write_text(result, encoding="utf-8")
     except OSError as exc:
-        return _complain(
+        return _print_error(
             f"cannot write {output_path}: {exc.strerror}. Choose another file with --output", 1
         )
     sys.stdout.write(f"{output_path}\n")
     return 0
 
 
-def _complain(message: str, code: int) -> int:
+def _print_error(message: str, code: int) -> int:
     sys.stderr.write(f"novacron: {message}\n")
     return code

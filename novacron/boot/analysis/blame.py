@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from novacron.boot.analysis.text import duration, heading, table
-from novacron.boot.report import ComponentRecord, Report, finished
+from novacron.boot.report import ComponentRecord, Report, finish_time
 
 
 class Blame:
@@ -35,7 +35,7 @@ class Blame:
             max(0.0, later["start"] - end) for end, later in zip(ended, attempts[1:], strict=False)
         )
         """Between attempts."""
-        rest = max(0.0, (finished(record) or ended[-1]) - ended[-1])
+        rest = max(0.0, (finish_time(record) or ended[-1]) - ended[-1])
         self.fallback: Final = rest if record["fallback"] else 0.0
         """From the last failed attempt to serving on the fallback."""
 
@@ -87,7 +87,7 @@ def as_text(report: Report) -> str:
             duration(entry.wait),
             entry.phase,
             entry.name,
-            _remark(entry),
+            _format_remarks(entry),
         )
         for entry in entries
     ]
@@ -108,7 +108,7 @@ def as_text(report: Report) -> str:
     return "\n".join(lines)
 
 
-def _remark(entry: Blame) -> str:
+def _format_remarks(entry: Blame) -> str:
     remarks = []
     if entry.state not in ("ready", "stopped"):
         remarks.append(entry.state)

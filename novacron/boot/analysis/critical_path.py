@@ -11,13 +11,13 @@ from __future__ import annotations
 from typing import Any, Final
 
 from novacron.boot.analysis.text import duration, heading, table
-from novacron.boot.report import ComponentRecord, PhaseRecord, Report, finished
+from novacron.boot.report import ComponentRecord, PhaseRecord, Report, finish_time
 from novacron.record import Record
 
-_TOLERANCE: Final = 0.001
+_TOLERANCE_SECONDS: Final = 0.001
 """A start this soon after a dependency finished is attributed to it (event loop latency)."""
 
-_SHOWN: Final = 0.0005
+_MIN_SHOWN_SECONDS: Final = 0.0005
 
 
 class Step(Record):
@@ -57,18 +57,18 @@ def steps(report: Report) -> list[Step]:
         extend(record["start"], "unexplained", "before " + record["name"])
         extend(record["end"], "prelude", record["name"])
     for phase in report.phases:
-        because = _checkpoints(report, reached(), phase["start"])
+        because = _describe_checkpoints(report, reached(), phase["start"])
         kind = "barrier" if because or (path and path[-1].phase) else "unexplained"
         extend(phase["start"], kind, "before " + phase["name"], because=because)
-        for component, cause in _chain(report, phase):
-            start, end = component["started"], finished(component)
+        for component, cause in _critical_chain(report, phase):
+            start, end = component["started"], finish_time(component)
             if start is not None and end is not None and end >= max(start, reached()):
                 extend(start, "wait", component["name"], phase["name"], cause)
                 extend(end, "component", component["name"], phase["name"], cause)
         if phase["end"] is not None:
             extend(phase["end"], "barrier", "end of " + phase["name"], phase["name"])
     if report.seconds is not None:
-        because = _checkpoints(report, reached(), report.seconds)
+        because = _describe_checkpoints(report, reached(), report.seconds)
         extend(report.seconds, "barrier", "after the last phase", because=because)
     return path
 
@@ -78,20 +78,20 @@ def names(report: Report) -> list[str]:
     return [step.name for step in steps(report) if step.kind == "component"]
 
 
-def limit(report: Report) -> float:
+def lower_bound_seconds(report: Report) -> float:
     """Return the minimum boot time: the longest dependency chain of each phase, summed."""
     total = 0.0
     for phase in report.phases:
         members = {
             record["name"]: record
             for record in report.components
-            if record["phase"] == phase["name"] and finished(record) is not None
+            if record["phase"] == phase["name"] and finish_time(record) is not None
         }
         ends: dict[str, float] = {}
         # Start order is topological: a dependency finishes before its dependents start.
         for record in sorted(members.values(), key=lambda record: record["started"] or 0.0):
             dependencies = [ends.get(name, 0.0) for name in _dependencies(record)]
-            ends[record["name"]] = max(dependencies, default=0.0) + _taken(record)
+            ends[record["name"]] = max(dependencies, default=0.0) + _startup_seconds(record)
         total += max(ends.values(), default=0.0)
     return total
 
@@ -106,10 +106,10 @@ def efficiency(report: Report) -> float | None:
         ends = [
             end
             for record in report.components
-            if record["phase"] == phase["name"] and (end := finished(record)) is not None
+            if record["phase"] == phase["name"] and (end := finish_time(record)) is not None
         ]
         actual += max(ends, default=phase["start"]) - phase["start"]
-    return min(1.0, limit(report) / actual) if actual > 0 else None
+    return min(1.0, lower_bound_seconds(report) / actual) if actual > 0 else None
 
 
 def as_json(report: Report) -> dict[str, Any]:
@@ -118,9 +118,9 @@ def as_json(report: Report) -> dict[str, Any]:
         "boot_id": report.boot_id,
         "seconds": report.seconds,
         "sum": round(sum(step.seconds for step in path), 6),
-        "explained": round(_explained(path), 6),
+        "explained": round(_explained_fraction(path), 6),
         "components": [step.name for step in path if step.kind == "component"],
-        "limit": round(limit(report), 6),
+        "limit": round(lower_bound_seconds(report), 6),
         "efficiency": efficiency(report),
         "steps": [step.as_json() for step in path],
     }
@@ -130,14 +130,18 @@ def as_text(report: Report) -> str:
     path = steps(report)
     total = sum(step.seconds for step in path)
     # Hide tiny waits between components, which are just event loop latency.
-    small = [step for step in path if step.kind in ("wait", "barrier") and step.seconds < _SHOWN]
+    small = [
+        step
+        for step in path
+        if step.kind in ("wait", "barrier") and step.seconds < _MIN_SHOWN_SECONDS
+    ]
     rows = [
         (
             duration(step.start),
             duration(step.seconds),
             f"{step.seconds / total:.0%}" if total else "",
             step.phase or step.kind,
-            _words(step),
+            _describe_step(step),
         )
         for step in path
         if step not in small
@@ -150,20 +154,20 @@ def as_text(report: Report) -> str:
         lines.append("nothing was recorded")
     if small:
         lines.append(
-            f"and {len(small)} waits under {duration(_SHOWN)}, "
+            f"and {len(small)} waits under {duration(_MIN_SHOWN_SECONDS)}, "
             f"{duration(sum(step.seconds for step in small))} in total"
         )
     found = efficiency(report)
     lines += [
         "",
-        f"sum {duration(total)}, of which {_explained(path):.1%} is explained; "
-        f"the component graph needs at least {duration(limit(report))}"
+        f"sum {duration(total)}, of which {_explained_fraction(path):.1%} is explained; "
+        f"the component graph needs at least {duration(lower_bound_seconds(report))}"
         + (f", parallel efficiency {found:.3f}" if found is not None else ""),
     ]
     return "\n".join(lines)
 
 
-def _words(step: Step) -> str:
+def _describe_step(step: Step) -> str:
     cause = f"  ({step.because})" if step.because else ""
     match step.kind:
         case "component":
@@ -176,13 +180,13 @@ def _words(step: Step) -> str:
             return f"  {step.name}{cause}"
 
 
-def _explained(path: list[Step]) -> float:
+def _explained_fraction(path: list[Step]) -> float:
     total = sum(step.seconds for step in path)
     missing = sum(step.seconds for step in path if step.kind == "unexplained")
     return 1.0 - missing / total if total else 1.0
 
 
-def _checkpoints(report: Report, start: float, end: float) -> str:
+def _describe_checkpoints(report: Report, start: float, end: float) -> str:
     written = [
         f"checkpoint {record['name']} {duration(record['took'])}"
         for record in report.checkpoints
@@ -191,50 +195,54 @@ def _checkpoints(report: Report, start: float, end: float) -> str:
     return ", ".join(written)
 
 
-def _chain(report: Report, phase: PhaseRecord) -> list[tuple[ComponentRecord, str]]:
+def _critical_chain(report: Report, phase: PhaseRecord) -> list[tuple[ComponentRecord, str]]:
     """Return the critical chain of *phase*: its components in order, each with its start cause."""
     members = {
         record["name"]: record
         for record in report.components
         if record["phase"] == phase["name"]
         and record["started"] is not None
-        and finished(record) is not None
+        and finish_time(record) is not None
     }
     if not members:
         return []
     failed = report.failure.get("component") if report.failure is not None else None
     last = members.get(failed) if isinstance(failed, str) else None
     if last is None:
-        last = max(members.values(), key=lambda record: (finished(record) or 0.0, record["name"]))
+        last = max(
+            members.values(), key=lambda record: (finish_time(record) or 0.0, record["name"])
+        )
     chain: list[tuple[ComponentRecord, str]] = []
     seen: set[str] = set()
     current: ComponentRecord | None = last
     while current is not None and current["name"] not in seen:
         seen.add(current["name"])
-        previous, cause = _before(report, current, members)
+        previous, cause = _find_predecessor(report, current, members)
         chain.append((current, cause))
         current = previous
     return chain[::-1]
 
 
-def _before(
+def _find_predecessor(
     report: Report, record: ComponentRecord, members: dict[str, ComponentRecord]
 ) -> tuple[ComponentRecord | None, str]:
     """Return the component whose completion let *record* start, and the reason."""
     started = record["started"] or 0.0
-    dependency = _latest([members[name] for name in _dependencies(record) if name in members])
-    ready = finished(dependency) if dependency is not None else record["phase_started"]
+    dependency = _last_finished(
+        [members[name] for name in _dependencies(record) if name in members]
+    )
+    ready = finish_time(dependency) if dependency is not None else record["phase_started"]
     ready = started if ready is None else ready
     # If the schedule holds components back, the one that freed a slot is the cause. An unlimited
     # dataflow boot starts everything at once, so matching times are a coincidence.
     schedule, at_once = report.data["schedule"], report.data["max_concurrency"]
     held_back = schedule != "dataflow" or (at_once is not None and len(members) > at_once)
-    if held_back and started - ready > _TOLERANCE:
-        made_room = _latest(
+    if held_back and started - ready > _TOLERANCE_SECONDS:
+        made_room = _last_finished(
             [
                 other
                 for other in members.values()
-                if other is not record and ready < (finished(other) or 0.0) <= started + 1e-6
+                if other is not record and ready < (finish_time(other) or 0.0) <= started + 1e-6
             ]
         )
         if made_room is not None:
@@ -244,10 +252,10 @@ def _before(
     return dependency, f"after {dependency['name']}"
 
 
-def _latest(records: list[ComponentRecord]) -> ComponentRecord | None:
+def _last_finished(records: list[ComponentRecord]) -> ComponentRecord | None:
     return max(
-        (record for record in records if finished(record) is not None),
-        key=lambda record: (finished(record) or 0.0, record["name"]),
+        (record for record in records if finish_time(record) is not None),
+        key=lambda record: (finish_time(record) or 0.0, record["name"]),
         default=None,
     )
 
@@ -256,6 +264,6 @@ def _dependencies(record: ComponentRecord) -> list[str]:
     return [*record["requires"], *record["wants"]]
 
 
-def _taken(record: ComponentRecord) -> float:
-    end, start = finished(record), record["started"]
+def _startup_seconds(record: ComponentRecord) -> float:
+    end, start = finish_time(record), record["started"]
     return max(0.0, end - start) if end is not None and start is not None else 0.0

@@ -40,9 +40,9 @@ class Change(Record):
             found.append("state")
         if self.before is None or self.after is None:
             return found
-        if _exceeds(self.before, self.after):
+        if _is_slower(self.before, self.after):
             found.append("slower")
-        elif _exceeds(self.after, self.before):
+        elif _is_slower(self.after, self.before):
             found.append("faster")
         return found
 
@@ -59,7 +59,7 @@ class Change(Record):
 def changes(before: Report, after: Report) -> list[Change]:
     """Compare two boots by total time, prelude steps, phases and components."""
     found: list[Change] = []
-    for (kind, old), new in zip(_parts(before).items(), _parts(after).values(), strict=True):
+    for (kind, old), new in zip(_timings(before).items(), _timings(after).values(), strict=True):
         compared = []
         for name in old | new:
             took, state = old.get(name, (None, ""))
@@ -71,18 +71,18 @@ def changes(before: Report, after: Report) -> list[Change]:
     return found
 
 
-def _parts(report: Report) -> dict[str, dict[str, tuple[float | None, str]]]:
+def _timings(report: Report) -> dict[str, dict[str, tuple[float | None, str]]]:
     """Return the duration in seconds and state of each part of a boot, by kind and name."""
     own = {entry.name: entry.own for entry in blame(report)}
     return {
-        "boot": {"total": (report.seconds, _ended(report))},
+        "boot": {"total": (report.seconds, _boot_outcome(report))},
         "prelude": {one["name"]: (one["end"] - one["start"], "present") for one in report.prelude},
         "phase": {
             one["name"]: (one["end"] and one["end"] - one["start"], one["outcome"] or "unfinished")
             for one in report.phases
         },
         "component": {
-            one["name"]: (own.get(one["name"]), _ended_as(one)) for one in report.components
+            one["name"]: (own.get(one["name"]), _startup_outcome(one)) for one in report.components
         },
     }
 
@@ -108,8 +108,8 @@ def as_text(before: Report, after: Report) -> str:
             change.name,
             duration(change.before),
             duration(change.after),
-            _delta(change),
-            ", ".join(_word(change, flag) for flag in change.flags),
+            _format_delta(change),
+            ", ".join(_describe_flag(change, flag) for flag in change.flags),
         )
         for change in shown
     ]
@@ -123,19 +123,19 @@ def as_text(before: Report, after: Report) -> str:
     return "\n".join(lines)
 
 
-def _exceeds(reference: float, value: float) -> bool:
+def _is_slower(reference: float, value: float) -> bool:
     # Round to the reports' microsecond precision, so that the threshold is exact.
     delta = round(value - reference, 6)
     return delta >= SLOWER_BY_SECONDS and delta >= round(SLOWER_BY_SHARE * reference, 6)
 
 
-def _ended(report: Report) -> str:
+def _boot_outcome(report: Report) -> str:
     if report.failure is not None:
         return "failed"
     return "degraded" if report.data["degraded"] else "ready"
 
 
-def _ended_as(component: ComponentRecord) -> str:
+def _startup_outcome(component: ComponentRecord) -> str:
     """Return the outcome of a component's startup, even if it has since stopped."""
     if component["state"] not in ("stopping", "stopped"):
         return component["state"]
@@ -144,7 +144,7 @@ def _ended_as(component: ComponentRecord) -> str:
     return "degraded" if component["fallback"] else "ready"
 
 
-def _delta(change: Change) -> str:
+def _format_delta(change: Change) -> str:
     if change.before is None or change.after is None:
         return ""
     share = f" ({change.delta / change.before:+.0%})" if change.before > 0.0005 else ""
@@ -152,7 +152,7 @@ def _delta(change: Change) -> str:
     return f"{sign}{duration(abs(change.delta))}{share}"
 
 
-def _word(change: Change, flag: str) -> str:
+def _describe_flag(change: Change, flag: str) -> str:
     if flag == "state":
         return f"{change.before_state} -> {change.after_state}"
     return flag

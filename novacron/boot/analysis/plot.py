@@ -14,17 +14,17 @@ from typing import Final
 from novacron.boot.analysis.critical_path import efficiency, names, steps
 from novacron.boot.analysis.svg import Canvas
 from novacron.boot.analysis.text import duration, outcome
-from novacron.boot.report import ComponentRecord, PhaseRecord, Report, finished
+from novacron.boot.report import ComponentRecord, PhaseRecord, Report, finish_time
 
-_ROW: Final = 20.0
-_BAR: Final = 12.0
-_PLOT_WIDTH: Final = 860.0
-_CHARACTER: Final = 6.7
-_BOLD_CHARACTER: Final = 7.9
+_ROW_PX: Final = 20.0
+_BAR_PX: Final = 12.0
+_PLOT_WIDTH_PX: Final = 860.0
+_CHAR_PX: Final = 6.7
+_BOLD_CHAR_PX: Final = 7.9
 """Mean character width of the 12 px font, rounded up so that names never overlap the bars."""
 
 _INK: Final = "#1c2430"
-_QUIET: Final = "#66717f"
+_MUTED: Final = "#66717f"
 _GRID: Final = "#dde2e8"
 _WORK: Final = "#2f6fab"
 _WAIT: Final = "#b9c3ce"
@@ -46,34 +46,36 @@ class Waterfall:
     def __init__(self, report: Report) -> None:
         self.report: Final = report
         self.path: Final = frozenset(names(report))
-        labels = [_BOLD_CHARACTER * len(record["name"]) for record in report.components]
-        labels += [_CHARACTER * len(record["name"]) for record in report.prelude]
-        self.left: Final = 30.0 + max([*labels, _CHARACTER * len("checkpoints")])
-        self.end: Final = max(report.last_moment, 0.001)
+        labels = [_BOLD_CHAR_PX * len(record["name"]) for record in report.components]
+        labels += [_CHAR_PX * len(record["name"]) for record in report.prelude]
+        self.left: Final = 30.0 + max([*labels, _CHAR_PX * len("checkpoints")])
+        self.end: Final = max(report.end_time, 0.001)
         # Leave a margin, so that the READY line is clear of the edge.
-        self.scale: Final = _PLOT_WIDTH / (self.end * 1.02)
+        self.scale: Final = _PLOT_WIDTH_PX / (self.end * 1.02)
         rights = [
-            self._x(finished(record) or self.end) + 24 + _CHARACTER * len(_remark(record, self.end))
+            self._x(finish_time(record) or self.end)
+            + 24
+            + _CHAR_PX * len(_bar_label(record, self.end))
             for record in report.components
             if record["attempts"]
         ]
-        self.canvas: Final = Canvas(max([*rights, self.left + _PLOT_WIDTH + 80]))
+        self.canvas: Final = Canvas(max([*rights, self.left + _PLOT_WIDTH_PX + 80]))
         self.anchors: Final[dict[str, float]] = {}
         """Centre line of each component's row."""
 
     def draw(self) -> str:
-        self._title()
+        self._draw_title()
         top = self.canvas.height
         self.canvas.height += 22.0
-        self._prelude()
+        self._draw_prelude()
         for phase in self.report.phases:
-            self._phase(phase)
-        self._never_entered()
-        self._checkpoints()
+            self._draw_phase(phase)
+        self._draw_not_started()
+        self._draw_checkpoints()
         bottom = self.canvas.height
-        self._axis(top, bottom)
-        self._connect()
-        self._legend()
+        self._draw_axis(top, bottom)
+        self._draw_critical_path()
+        self._draw_legend()
         return self.canvas.document(self._summary())
 
     def _x(self, moment: float) -> float:
@@ -82,7 +84,7 @@ class Waterfall:
     def _summary(self) -> str:
         return f"NovaCron boot {self.report.boot_id}: {outcome(self.report)}"
 
-    def _title(self) -> None:
+    def _draw_title(self) -> None:
         report, canvas = self.report, self.canvas
         when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(report.started))
         colour = _FAILED if report.failure is not None else _INK
@@ -94,70 +96,70 @@ class Waterfall:
         found = efficiency(report)
         if found is not None:
             details += f", parallel efficiency {found:.3f}"
-        canvas.text(16, 50, details, fill=_QUIET)
+        canvas.text(16, 50, details, fill=_MUTED)
         canvas.height = 62.0
         failure = report.failure
         if failure is not None:
             why = f": {failure['why']}" if failure["why"] else ""
-            self._note(f"{failure['what']}{why}", _FAILED)
+            self._draw_note(f"{failure['what']}{why}", _FAILED)
         degraded = report.data["degraded"]
         for entry in degraded[:5]:
-            self._note(f"{entry['name']} is degraded: {entry['why']}", _FALLBACK)
+            self._draw_note(f"{entry['name']} is degraded: {entry['why']}", _FALLBACK)
         if len(degraded) > 5:
-            self._note(f"and {len(degraded) - 5} more are degraded", _FALLBACK)
+            self._draw_note(f"and {len(degraded) - 5} more are degraded", _FALLBACK)
 
-    def _note(self, words: str, colour: str) -> None:
-        room = int((self.canvas.width - 32) / _CHARACTER)
+    def _draw_note(self, words: str, colour: str) -> None:
+        room = int((self.canvas.width - 32) / _CHAR_PX)
         words = words if len(words) <= room else words[: room - 1] + "…"
         self.canvas.text(16, self.canvas.height + 8, words, fill=colour)
         self.canvas.height += 18.0
 
-    def _row(self, label: str, *, bold: bool = False, fill: str = _INK) -> float:
+    def _add_row(self, label: str, *, bold: bool = False, fill: str = _INK) -> float:
         """Add a labelled row to the chart, and return the y coordinate of its bar."""
         top = self.canvas.height
-        self.canvas.height += _ROW
+        self.canvas.height += _ROW_PX
         self.canvas.text(self.left - 10, top + 14.5, label, anchor="end", bold=bold, fill=fill)
-        return top + (_ROW - _BAR) / 2
+        return top + (_ROW_PX - _BAR_PX) / 2
 
-    def _bar(self, start: float, end: float, y: float, style: str, hint: str) -> None:
+    def _draw_bar(self, start: float, end: float, y: float, style: str, hint: str) -> None:
         x, width = self._x(start), max((end - start) * self.scale, 1.2)
         canvas = self.canvas
         if style == "wait":
-            canvas.rect(x, y + _BAR / 2 - 1.5, width, 3, _WAIT, hint=hint)
+            canvas.rect(x, y + _BAR_PX / 2 - 1.5, width, 3, _WAIT, hint=hint)
         elif style == "sleep":
-            canvas.rect(x, y, width, _BAR, "url(#sleep)", hint=hint, stroke="#a9771b")
+            canvas.rect(x, y, width, _BAR_PX, "url(#sleep)", hint=hint, stroke="#a9771b")
         elif style == "failed":
-            canvas.rect(x, y, width, _BAR, "#f3d3d0", hint=hint, stroke=_FAILED)
+            canvas.rect(x, y, width, _BAR_PX, "#f3d3d0", hint=hint, stroke=_FAILED)
             reach = min(width / 2, 4.0)
             middle = x + width / 2
-            canvas.line(middle - reach, y + 2, middle + reach, y + _BAR - 2, _FAILED, 1.6)
-            canvas.line(middle - reach, y + _BAR - 2, middle + reach, y + 2, _FAILED, 1.6)
+            canvas.line(middle - reach, y + 2, middle + reach, y + _BAR_PX - 2, _FAILED, 1.6)
+            canvas.line(middle - reach, y + _BAR_PX - 2, middle + reach, y + 2, _FAILED, 1.6)
         else:
             colour = {"work": _WORK, "fallback": _FALLBACK, "prelude": _PRELUDE}[style]
-            canvas.rect(x, y, width, _BAR, colour, hint=hint)
+            canvas.rect(x, y, width, _BAR_PX, colour, hint=hint)
 
-    def _label(self, end: float, y: float, words: str, fill: str = _QUIET) -> None:
+    def _draw_label(self, end: float, y: float, words: str, fill: str = _MUTED) -> None:
         self.canvas.text(self._x(end) + 6, y + 10, words, size=11, fill=fill, halo=True)
 
-    def _prelude(self) -> None:
+    def _draw_prelude(self) -> None:
         for record in self.report.prelude:
-            y = self._row(record["name"], fill=_QUIET)
+            y = self._add_row(record["name"], fill=_MUTED)
             took = duration(record["end"] - record["start"])
-            self._bar(record["start"], record["end"], y, "prelude", f"{record['name']} {took}")
-            self._label(record["end"], y, took)
+            self._draw_bar(record["start"], record["end"], y, "prelude", f"{record['name']} {took}")
+            self._draw_label(record["end"], y, took)
 
-    def _phase(self, phase: PhaseRecord) -> None:
+    def _draw_phase(self, phase: PhaseRecord) -> None:
         members = sorted(
             (
                 record
                 for record in self.report.components
                 if record["phase"] == phase["name"] and record["attempts"]
             ),
-            key=lambda record: (record["attempts"][0]["start"], finished(record) or self.end),
+            key=lambda record: (record["attempts"][0]["start"], finish_time(record) or self.end),
         )
         end = phase["end"] if phase["end"] is not None else self.end
         top = self.canvas.height + 4
-        height = 22.0 + _ROW * len(members)
+        height = 22.0 + _ROW_PX * len(members)
         colour = _BANDS.get(phase["name"], "#eceff3")
         self.canvas.rect(8, top, self.canvas.width - 16, height, colour, opacity=0.45)
         width = max((end - phase["start"]) * self.scale, 2.0)
@@ -169,19 +171,19 @@ class Waterfall:
         self.canvas.text(16, top + 15, words, bold=True, fill=_FAILED if bad else _INK)
         self.canvas.height = top + 20.0
         for record in members:
-            self._component(record)
+            self._draw_component(record)
         self.canvas.height = top + height
 
-    def _component(self, record: ComponentRecord) -> None:
+    def _draw_component(self, record: ComponentRecord) -> None:
         critical = record["name"] in self.path
-        y = self._row(record["name"], bold=critical)
-        self.anchors[record["name"]] = y + _BAR / 2
+        y = self._add_row(record["name"], bold=critical)
+        self.anchors[record["name"]] = y + _BAR_PX / 2
         attempts = record["attempts"]
         began = record["phase_started"]
         first = attempts[0]["start"]
         name = record["name"]
         if began is not None and first > began:
-            self._bar(began, first, y, "wait", f"{name} waited {duration(first - began)}")
+            self._draw_bar(began, first, y, "wait", f"{name} waited {duration(first - began)}")
         previous = first
         for attempt in attempts:
             start = attempt["start"]
@@ -190,40 +192,44 @@ class Waterfall:
                 hint = (
                     f"{name} slept {duration(start - previous)} before attempt {attempt['number']}"
                 )
-                self._bar(previous, start, y, "sleep", hint)
+                self._draw_bar(previous, start, y, "sleep", hint)
             hint = f"{name}, attempt {attempt['number']}: {attempt['outcome']} after {duration(end - start)}"
             if attempt["error"] is not None:
                 hint += f", {attempt['error']['what']}"
-            self._bar(start, end, y, "work" if attempt["outcome"] == "ready" else "failed", hint)
+            self._draw_bar(
+                start, end, y, "work" if attempt["outcome"] == "ready" else "failed", hint
+            )
             previous = end
-        end = finished(record) or previous
+        end = finish_time(record) or previous
         if end > previous and record["fallback"]:
             hint = f"{name} started its fallback in {duration(end - previous)}"
-            self._bar(previous, end, y, "fallback", hint)
+            self._draw_bar(previous, end, y, "fallback", hint)
         if critical:
             self.canvas.rect(
-                self._x(first), y + _BAR, max((end - first) * self.scale, 1.2), 3, _INK
+                self._x(first), y + _BAR_PX, max((end - first) * self.scale, 1.2), 3, _INK
             )
-        fill = _QUIET if record["ready"] is not None else _FAILED
-        self._label(end, y, _remark(record, self.end), "#9a5510" if record["fallback"] else fill)
+        fill = _MUTED if record["ready"] is not None else _FAILED
+        self._draw_label(
+            end, y, _bar_label(record, self.end), "#9a5510" if record["fallback"] else fill
+        )
 
-    def _never_entered(self) -> None:
+    def _draw_not_started(self) -> None:
         skipped = [record["name"] for record in self.report.components if not record["attempts"]]
         if not skipped:
             return
         self.canvas.height += 6.0
-        room = max(20, int((self.canvas.width - 140) / _CHARACTER))
+        room = max(20, int((self.canvas.width - 140) / _CHAR_PX))
         for index, words in enumerate(textwrap.wrap(", ".join(skipped), room)):
             self.canvas.height += 17.0
             if index == 0:
-                self.canvas.text(16, self.canvas.height - 4, "never started:", fill=_QUIET)
-            self.canvas.text(112, self.canvas.height - 4, words, fill=_QUIET)
+                self.canvas.text(16, self.canvas.height - 4, "never started:", fill=_MUTED)
+            self.canvas.text(112, self.canvas.height - 4, words, fill=_MUTED)
 
-    def _checkpoints(self) -> None:
+    def _draw_checkpoints(self) -> None:
         if not self.report.checkpoints:
             return
         self.canvas.height += 6.0
-        y = self._row("checkpoints", fill=_QUIET) + _BAR / 2
+        y = self._add_row("checkpoints", fill=_MUTED) + _BAR_PX / 2
         first = 1
         records = self.report.checkpoints
         for number, record in enumerate(records, 1):
@@ -234,10 +240,10 @@ class Waterfall:
             if number < len(records) and self._x(records[number]["at"]) - x < 18:
                 continue
             words = str(number) if first == number else f"{first}-{number}"
-            self.canvas.text(x + 6, y + 4, words, size=11, fill=_QUIET, halo=True)
+            self.canvas.text(x + 6, y + 4, words, size=11, fill=_MUTED, halo=True)
             first = number + 1
 
-    def _axis(self, top: float, bottom: float) -> None:
+    def _draw_axis(self, top: float, bottom: float) -> None:
         step = tick_step(self.end)
         unit, factor, digits = ("ms", 1000.0, 0) if self.end < 2.0 else ("s", 1.0, 1)
         if step * factor < 1.0 and unit == "ms":
@@ -248,7 +254,7 @@ class Waterfall:
         for index in range(count):
             moment = index * step
             x = self._x(moment)
-            self.canvas.behind_line(x, top + 20, x, bottom, _GRID)
+            self.canvas.grid_line(x, top + 20, x, bottom, _GRID)
             if abs(x - marked) < 20:
                 continue
             words = f"{moment * factor:.{digits}f}"
@@ -258,7 +264,7 @@ class Waterfall:
                     y,
                     words + (f" {unit}" if index == 0 else ""),
                     size=11,
-                    fill=_QUIET,
+                    fill=_MUTED,
                     anchor="middle",
                 )
         if seconds is not None:
@@ -270,20 +276,20 @@ class Waterfall:
             self.canvas.text(x + 5, top + 4, word, size=11, fill=colour, bold=True, halo=True)
         self.canvas.height = bottom + 22.0
 
-    def _connect(self) -> None:
+    def _draw_critical_path(self) -> None:
         """Draw lines connecting the bars on the critical path."""
         previous: tuple[float, float] | None = None
         for step in steps(self.report):
             if step.kind != "component":
                 continue
-            y = self.anchors[step.name] + _BAR / 2 + 1.5
+            y = self.anchors[step.name] + _BAR_PX / 2 + 1.5
             if previous is not None:
                 x, before = previous
                 turn = self._x(step.start)
                 self.canvas.polyline([(x, before), (turn, before), (turn, y)], _INK)
             previous = (self._x(step.end), y)
 
-    def _legend(self) -> None:
+    def _draw_legend(self) -> None:
         canvas = self.canvas
         y = canvas.height + 6
         x = 16.0
@@ -296,9 +302,9 @@ class Waterfall:
         )
         for style, words in entries:
             start = (x - self.left) / self.scale
-            self._bar(start, start + 26 / self.scale, y, style, words)
+            self._draw_bar(start, start + 26 / self.scale, y, style, words)
             canvas.text(x + 32, y + 10, words)
-            x += 32 + _CHARACTER * len(words) + 22
+            x += 32 + _CHAR_PX * len(words) + 22
         canvas.rect(x, y + 5, 26, 3, _INK)
         canvas.text(x + 32, y + 10, "critical path (bold names)")
         canvas.height = y + 26
@@ -307,15 +313,15 @@ class Waterfall:
                 f"{number} {record['name']} ({duration(record['took'])})"
                 for number, record in enumerate(self.report.checkpoints, 1)
             )
-            canvas.text(16, canvas.height + 4, words, size=11, fill=_QUIET)
+            canvas.text(16, canvas.height + 4, words, size=11, fill=_MUTED)
             canvas.height += 16
         canvas.height += 6
 
 
-def _remark(record: ComponentRecord, now: float) -> str:
+def _bar_label(record: ComponentRecord, now: float) -> str:
     """Return the label for a component's bar: duration, attempts and outcome."""
     attempts = record["attempts"]
-    words = duration((finished(record) or now) - attempts[0]["start"])
+    words = duration((finish_time(record) or now) - attempts[0]["start"])
     if len(attempts) > 1:
         words += f", {len(attempts)} attempts"
     if record["fallback"]:

@@ -49,7 +49,7 @@ class Canvas:
     def line(self, x1: float, y1: float, x2: float, y2: float, stroke: str, width: float) -> None:
         self._shapes.append(_line(x1, y1, x2, y2, stroke, width))
 
-    def behind_line(self, x1: float, y1: float, x2: float, y2: float, stroke: str) -> None:
+    def grid_line(self, x1: float, y1: float, x2: float, y2: float, stroke: str) -> None:
         """Draw a grid line behind all other shapes."""
         self._background.append(_line(x1, y1, x2, y2, stroke, 1.0))
 
@@ -59,8 +59,8 @@ class Canvas:
             f'<polyline points="{path}" fill="none" stroke="{stroke}" stroke-width="1.2"/>'
         )
 
-    def diamond(self, x: float, y: float, reach: float, fill: str, hint: str) -> None:
-        points = f"{x:.2f},{y - reach:.2f} {x + reach:.2f},{y:.2f} {x:.2f},{y + reach:.2f} {x - reach:.2f},{y:.2f}"
+    def diamond(self, x: float, y: float, radius: float, fill: str, hint: str) -> None:
+        points = f"{x:.2f},{y - radius:.2f} {x + radius:.2f},{y:.2f} {x:.2f},{y + radius:.2f} {x - radius:.2f},{y:.2f}"
         self._shapes.append(f'<polygon points="{points}" fill="{fill}">{_title(hint)}</polygon>')
 
     def text(

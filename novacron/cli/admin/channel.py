@@ -48,17 +48,17 @@ def run_command(arguments: Sequence[str]) -> int:
     """Run a command in the admin service on this process's streams; return its exit status."""
     sys.stdout.flush()
     return int(
-        request({"arguments": list(arguments), "encoding": locales.typed_encoding})["status"]
+        send_request({"arguments": list(arguments), "encoding": locales.typed_encoding})["status"]
     )
 
 
-def request(content: dict[str, Any]) -> dict[str, Any]:
+def send_request(content: dict[str, Any]) -> dict[str, Any]:
     """Send a request to the admin service and return the response.
 
     Raises NotAdministratorError or AdminServiceError.
     """
     if not is_administrator():
-        raise _refusal()
+        raise _permission_error()
     line = json.dumps({**content, "environment": dict(os.environ)}).encode() + b"\n"
     with socket.socket(socket.AF_UNIX) as connection:
         try:
@@ -75,7 +75,7 @@ def request(content: dict[str, Any]) -> dict[str, Any]:
         try:
             socket.send_fds(connection, [b"\0"], [0, 1, 2, directory])
             connection.sendall(line)
-            response: dict[str, Any] = json.loads(_response(connection))
+            response: dict[str, Any] = json.loads(_read_response(connection))
         except (OSError, ValueError) as exc:
             raise AdminServiceError(
                 "the command ended without a result",
@@ -87,7 +87,7 @@ def request(content: dict[str, Any]) -> dict[str, Any]:
     return response
 
 
-def _response(connection: socket.socket) -> bytes:
+def _read_response(connection: socket.socket) -> bytes:
     received = b""
     while not received.endswith(b"\n"):
         try:
@@ -100,7 +100,7 @@ def _response(connection: socket.socket) -> bytes:
     return received
 
 
-def _refusal() -> NotAdministratorError:
+def _permission_error() -> NotAdministratorError:
     name, group = installation.ADMIN_GROUP, admin_group()
     try:
         user = pwd.getpwuid(os.geteuid()).pw_name

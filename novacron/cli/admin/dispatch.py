@@ -14,9 +14,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from novacron import installation, rights
-from novacron.cli.context_file import LOCAL, chosen
+from novacron.cli.context_file import LOCAL, selected_context
 from novacron.cli.stored import WrongUserError
-from novacron.config.options import find_data_directory, usual_file
+from novacron.config.options import default_files, find_data_directory
 from novacron.data_directory import DataDirectory
 
 _CONFIGURATION_ONLY = ("config", "hde show")
@@ -25,7 +25,7 @@ _CONFIGURATION_ONLY = ("config", "hde show")
 _SHOW_SETTINGS = ("config show", "config explain")
 """Commands that also show cluster settings if the caller can access the data directory."""
 
-_NAME_PATHS_TO_NODE = ("send", "receive", "ml train", "support bundle")
+_PASS_PATHS_TO_NODE = ("send", "receive", "ml train", "support bundle")
 """Commands that call a node and, if it is local, also use its data directory."""
 
 _BEFORE_FIRST_START = ("join", "cluster init", "cluster join", "pki init", "keys init")
@@ -33,7 +33,7 @@ _BEFORE_FIRST_START = ("join", "cluster init", "cluster join", "pki init", "keys
 
 def run(args: argparse.Namespace, arguments: Sequence[str], command: Callable[[], int]) -> int:
     """Run *command*, parsed from *arguments*, with the privileges that it needs."""
-    if rights.is_acting():
+    if rights.can_switch_user():
         # In the admin service, which is sent only commands that use the data directory.
         return _run_as_node(args, installation.DATA_DIRECTORY, command)
     is_root = os.geteuid() == 0
@@ -54,7 +54,7 @@ def needs_service(root: Path) -> bool:
     """Return whether the data directory *root* is accessible only through the admin service."""
     return (
         os.geteuid() != 0
-        and not rights.is_acting()
+        and not rights.can_switch_user()
         and installation.is_service_directory(root)
         and installation.owner_of(root) not in (None, 0, os.geteuid())
     )
@@ -79,9 +79,9 @@ def uses_data_directory(args: argparse.Namespace) -> bool:
     if _is_one_of(args, ("database verify",)):
         return not args.backup
     if _is_one_of(args, _CONFIGURATION_ONLY):
-        return usual_file(os.F_OK) != usual_file(os.R_OK)
-    if _is_one_of(args, _NAME_PATHS_TO_NODE):
-        return not args.address and chosen(args) == LOCAL
+        return default_files(os.F_OK) != default_files(os.R_OK)
+    if _is_one_of(args, _PASS_PATHS_TO_NODE):
+        return not args.address and selected_context(args) == LOCAL
     return not args.asks_node
 
 
@@ -113,7 +113,7 @@ def _run_as_root(args: argparse.Namespace, root: Path, command: Callable[[], int
             why=f"user {node.uid} cannot read this NovaCron installation",
             remedy="use the `novacron` executable that started the node",
         )
-    with rights.acting_for(rights.Parties(caller, node, sudo_user)):
+    with rights.acting_for(rights.CommandUsers(caller, node, sudo_user)):
         if node is not caller and uses_data_directory(args):
             return _run_as_node(args, root, command)
         return command()
@@ -130,19 +130,19 @@ def node_user(root: Path) -> rights.User | None:
         with suppress(OSError):
             if os.lstat(DataDirectory(root).secrets).st_uid == 0:
                 return None
-    return rights.user_with(uid, os.stat(root).st_gid if os.path.exists(root) else uid)
+    return rights.user_by_uid(uid, os.stat(root).st_gid if os.path.exists(root) else uid)
 
 
 def _can_run_novacron(user: rights.User) -> bool:
     """Return whether *user* can read this package, whose modules are imported lazily."""
-    return rights.may(user, __file__, os.R_OK)
+    return rights.can_access(user, __file__, os.R_OK)
 
 
 def _sudo_user() -> rights.User | None:
     uid, gid = os.environ.get("SUDO_UID", ""), os.environ.get("SUDO_GID", "")
     if not (uid.isdecimal() and gid.isdecimal() and int(uid)):
         return None
-    return rights.user_with(int(uid), int(gid))
+    return rights.user_by_uid(int(uid), int(gid))
 
 
 def _create_data_directory(root: Path) -> None:

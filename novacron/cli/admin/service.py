@@ -29,13 +29,13 @@ from novacron.config.provenance import Override
 _SO_PEERGROUPS = 59
 _GROUPS_BYTES = 1024
 """The largest buffer that Python's getsockopt accepts: 256 groups."""
-_MOST_REQUEST_BYTES = 4 * 1024 * 1024
+_MAX_REQUEST_BYTES = 4 * 1024 * 1024
 _REQUEST_TIMEOUT_SECONDS = 30.0
 
 
 def main() -> int:
     connection = socket.socket(fileno=os.dup(0))
-    caller, group = _peer(connection), admin_group()
+    caller, group = _peer_credentials(connection), admin_group()
     node = node_user(installation.DATA_DIRECTORY)
     # The socket's mode enforces this too, but may have been changed.
     if group is None or group.gr_gid not in (caller.gid, *caller.groups):
@@ -50,42 +50,42 @@ def main() -> int:
     connection.settimeout(None)
     os.environ.clear()
     os.environ.update(request["environment"])
-    with rights.acting_for(rights.Parties(caller, node)):
+    with rights.acting_for(rights.CommandUsers(caller, node)):
         with suppress(PermissionError):
             os.fchdir(directory)
         if "arguments" in request:
-            response = {"status": _run(connection, request, streams)}
+            response = {"status": _run_request(connection, request, streams)}
         else:
-            response = _access(request["options"])
+            response = _describe_node_access(request["options"])
     with suppress(BrokenPipeError):
         connection.sendall(json.dumps(response).encode() + b"\n")
     return exits.OK
 
 
-def _peer(connection: socket.socket) -> rights.User:
+def _peer_credentials(connection: socket.socket) -> rights.User:
     credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
     _, uid, gid = struct.unpack("iII", credentials)
     try:
         groups = connection.getsockopt(socket.SOL_SOCKET, _SO_PEERGROUPS, _GROUPS_BYTES)
     except OSError:
         # Too many groups for the buffer: look them up as a login would.
-        return rights.user_with(uid, gid)
+        return rights.user_by_uid(uid, gid)
     return rights.User(uid, gid, tuple(array.array("I", groups)))
 
 
 def _read_request(connection: socket.socket) -> dict[str, Any]:
     with connection.makefile("rb") as stream:
-        request: dict[str, Any] = json.loads(stream.readline(_MOST_REQUEST_BYTES))
+        request: dict[str, Any] = json.loads(stream.readline(_MAX_REQUEST_BYTES))
     return request
 
 
-def _access(options: dict[str, Any]) -> dict[str, Any]:
+def _describe_node_access(options: dict[str, Any]) -> dict[str, Any]:
     args = argparse.Namespace(**options)
     args.settings = [Override(*each) for each in args.settings]
     return describe_access(args)
 
 
-def _run(connection: socket.socket, request: dict[str, Any], streams: Sequence[int]) -> int:
+def _run_request(connection: socket.socket, request: dict[str, Any], streams: Sequence[int]) -> int:
     for number, stream in enumerate(streams):
         os.dup2(stream, number)
         os.close(stream)
@@ -112,5 +112,5 @@ def _relay_interrupts(connection: socket.socket) -> None:
 
 
 if __name__ == "__main__":
-    locales.adapt()
+    locales.ensure_utf8_mode()
     sys.exit(main())

@@ -20,7 +20,7 @@ from functools import cached_property
 from pathlib import Path
 
 from novacron import installation, locales, rights
-from novacron.cli.context_file import LOCAL, chosen
+from novacron.cli.context_file import LOCAL, selected_context
 from novacron.cli.stored import ArgumentError
 from novacron.config.options import find_data_directory
 
@@ -36,7 +36,7 @@ class Staging:
     def __init__(self, args: argparse.Namespace, *, detaching_option: str = "") -> None:
         """*detaching_option* names the given option, if any, that exits before the node is done."""
         # Only a command that runs as the node's user targets the local node and can write there.
-        self._enabled = rights.is_standing_in() and not getattr(args, "at_node", None)
+        self._enabled = rights.is_impersonating_node() and not getattr(args, "at_node", None)
         self._args = args
         self._detaching_option = detaching_option
         self._cleanup = ExitStack()
@@ -49,7 +49,7 @@ class Staging:
     def __exit__(self, *exc: object) -> None:
         self._cleanup.close()
 
-    def source(self, text: str, *, recursive: bool, is_utf8: bool = True) -> Path | None:
+    def stage_source(self, text: str, *, recursive: bool, is_utf8: bool = True) -> Path | None:
         """Copy the file or directory *text* into the staging area and return the copy.
 
         Return None if the node can read the original, or if staging is not possible. *is_utf8* says
@@ -59,10 +59,12 @@ class Staging:
         if not is_utf8:
             if not self._shares_data_directory():
                 return None
-        elif not self._concerns(path) or (not self._is_hidden(path) and _is_readable_tree(path)):
+        elif not self._may_need_copy(path) or (
+            not self._is_hidden(path) and _is_readable_tree(path)
+        ):
             return None
-        with _explained("read", path):
-            with rights.reading(path):
+        with _map_os_errors("read", path):
+            with rights.as_reader(path):
                 found = path.stat()
             if stat.S_ISDIR(found.st_mode) and not recursive:
                 raise ArgumentError(
@@ -77,29 +79,29 @@ class Staging:
             self._copy(path, copy, found, overwrite=False)
         return copy
 
-    def destination(self, text: str, *, is_utf8: bool = True) -> Path | None:
+    def stage_destination(self, text: str, *, is_utf8: bool = True) -> Path | None:
         """Return an empty staging directory to receive into, or None as :meth:`stage_source` does."""
         path = Path(text)
-        if not (self._concerns(path) if is_utf8 else self._shares_data_directory()):
+        if not (self._may_need_copy(path) if is_utf8 else self._shares_data_directory()):
             return None
-        with _explained("write to", path):
+        with _map_os_errors("write to", path):
             with rights.as_caller():
                 directory = next(one for one in (path, *path.absolute().parents) if one.is_dir())
             if is_utf8 and not self._is_hidden(path) and os.access(directory, os.W_OK | os.X_OK):
                 return None
             # Check now: the transfer may take hours.
-            with rights.writing(directory / "file"):
+            with rights.as_writer(directory / "file"):
                 if not os.access(directory, os.W_OK | os.X_OK):
                     raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
             return self._new_directory(text)
 
     def deliver(self, received: Path, target: Path, *, overwrite: bool) -> None:
         """Copy the file or directory *received* to *target*, which the caller named."""
-        with _explained("write to", target):
+        with _map_os_errors("write to", target):
             with rights.as_caller():
                 missing = [one for one in target.parents if not one.exists()]
             for directory in reversed(missing):
-                with rights.writing(directory):
+                with rights.as_writer(directory):
                     directory.mkdir(0o700)
             self._copy(received, target, received.lstat(), overwrite=overwrite)
 
@@ -107,13 +109,15 @@ class Staging:
     def _root(self) -> Path:
         return find_data_directory(self._args, os.environ)
 
-    def _concerns(self, path: Path) -> bool:
+    def _may_need_copy(self, path: Path) -> bool:
         return self._enabled and not rights.belongs_to_node(path)
 
     def _shares_data_directory(self) -> bool:
         """Return whether the command targets the local node and runs as its user."""
         args = self._args
-        is_local = not (args.address or getattr(args, "at_node", None)) and chosen(args) == LOCAL
+        is_local = (
+            not (args.address or getattr(args, "at_node", None)) and selected_context(args) == LOCAL
+        )
         return (
             is_local
             and installation.owner_of(self._root) == os.geteuid()
@@ -154,14 +158,14 @@ class Staging:
             return
         if not stat.S_ISDIR(found.st_mode):
             raise OSError(errno.EINVAL, "not a regular file or directory", str(source))
-        with rights.reading(source):
+        with rights.as_reader(source):
             entries = {entry: entry.lstat() for entry in sorted(source.iterdir())}
-        with rights.writing(target):
+        with rights.as_writer(target):
             if is_new := not target.is_dir():
                 target.mkdir(0o700)
         for entry, status in entries.items():
             if stat.S_ISDIR(status.st_mode) or stat.S_ISREG(status.st_mode):
-                with rights.reading(entry):
+                with rights.as_reader(entry):
                     why = "" if os.access(entry, os.R_OK) else os.strerror(errno.EACCES)
             else:
                 why = "symbolic link or special file"
@@ -170,13 +174,13 @@ class Staging:
             else:
                 self._copy(entry, target / entry.name, status, overwrite=overwrite)
         if is_new:
-            with rights.writing(target):
-                _keep_attributes(target, found)
+            with rights.as_writer(target):
+                _copy_attributes(target, found)
 
 
 def refuse_existing(target: Path) -> None:
     """Raise ArgumentError if the file *target* exists."""
-    with rights.writing(target):
+    with rights.as_writer(target):
         if os.path.lexists(target) and not target.is_dir():
             raise ArgumentError(
                 f"cannot write {target}",
@@ -198,15 +202,15 @@ def _is_readable_tree(path: Path) -> bool:
 def _copy_file(source: Path, target: Path, *, overwrite: bool) -> None:
     if not overwrite:
         refuse_existing(target)
-    with rights.reading(source):
+    with rights.as_reader(source):
         original = source.open("rb", buffering=0)
     part = target.with_name(f".{secrets.token_hex(4)}.novacron-part")
-    with original, rights.writing(target):
+    with original, rights.as_writer(target):
         found = os.fstat(original.fileno())
         descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         try:
             _copy_data(original.fileno(), descriptor, found.st_size)
-            _keep_attributes(descriptor, found)
+            _copy_attributes(descriptor, found)
             os.fsync(descriptor)
             part.replace(target)
         finally:
@@ -233,7 +237,7 @@ def _copy_data(source: int, target: int, size_bytes: int) -> None:
             offset += copied
 
 
-def _keep_attributes(target: Path | int, found: os.stat_result) -> None:
+def _copy_attributes(target: Path | int, found: os.stat_result) -> None:
     # No set-user-ID bit: the copy may become root's.
     os.chmod(target, found.st_mode & 0o777)
     os.utime(target, ns=(found.st_atime_ns, found.st_mtime_ns))
@@ -252,13 +256,13 @@ def _remove_tree(path: Path) -> None:
 
 
 @contextmanager
-def _explained(doing: str, path: Path) -> Iterator[None]:
+def _map_os_errors(action: str, path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as exc:
         is_full = exc.errno in (errno.ENOSPC, errno.EDQUOT)
         raise ArgumentError(
-            f"cannot {doing} {path}",
+            f"cannot {action} {path}",
             why=exc.strerror or str(exc),
             remedy="free up space at that path and in the data directory, which holds a temporary copy"
             if is_full

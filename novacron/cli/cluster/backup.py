@@ -13,14 +13,14 @@ from typing import Any, Final
 
 from novacron import rights
 from novacron.cli.actions import add_node_action
-from novacron.cli.client import NodeAnswerError, NodeClient, client_for
+from novacron.cli.client import NodeClient, NodeResponseError, client_for
 from novacron.cli.cluster_wide import warn
-from novacron.cli.follower import Follower
+from novacron.cli.follower import RetryingClient
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.durable import write_durably
 
-MOST_FILE_BYTES: Final = 64 * 1024**2
+MAX_FILE_BYTES: Final = 64 * 1024**2
 
 
 def add_actions(actions: Subparsers) -> None:
@@ -53,29 +53,29 @@ def add_actions(actions: Subparsers) -> None:
 
 def backup(args: argparse.Namespace) -> int:
     path: Path = args.file
-    with rights.writing(path):
+    with rights.as_writer(path):
         if os.path.lexists(path) and not (args.force and path.is_file()):
             remedy = "choose another file" + ("" if args.force else ", or add --force")
             raise ArgumentError(
                 f"cannot write {path}", why="the file already exists", remedy=remedy
             )
-    follower, data = Follower(args, warn), bytearray()
+    follower, data = RetryingClient(args, warn), bytearray()
     part = follower.client.post("cluster/backup", {})
     while True:
         data += base64.b64decode(part["data"])
         if len(data) >= part["size_bytes"]:
             break
         if not part["data"]:
-            raise NodeAnswerError(
+            raise NodeResponseError(
                 "the backup is incomplete",
                 why=f"the node sent {len(data)} of {part['size_bytes']} bytes",
                 remedy="try again",
             )
         # Fetching a part is read-only, so retrying is safe.
         request = {"id": part["id"], "offset": len(data)}
-        part = follower.patiently(partial(_part, follower, request))
+        part = follower.retry(partial(_fetch_part, follower, request))
     try:
-        with rights.writing(path):
+        with rights.as_writer(path):
             write_durably(path, bytes(data))
     except OSError as exc:
         raise ArgumentError(f"cannot write {path}", why=exc.strerror or str(exc)) from exc
@@ -84,24 +84,24 @@ def backup(args: argparse.Namespace) -> int:
     return 0
 
 
-def _part(follower: Follower, request: Mapping[str, Any]) -> Any:
+def _fetch_part(follower: RetryingClient, request: Mapping[str, Any]) -> Any:
     return follower.client.post("cluster/backup", request)
 
 
 def restore(args: argparse.Namespace) -> int:
     try:
-        with rights.reading(args.file), args.file.open("rb") as file:
-            data = file.read(MOST_FILE_BYTES + 1)
+        with rights.as_reader(args.file), args.file.open("rb") as file:
+            data = file.read(MAX_FILE_BYTES + 1)
     except OSError as exc:
         raise ArgumentError(f"cannot read {args.file}", why=exc.strerror or str(exc)) from exc
-    if len(data) > MOST_FILE_BYTES:
+    if len(data) > MAX_FILE_BYTES:
         raise ArgumentError(f"{args.file} is not a cluster backup", why="the file exceeds 64 MiB")
     client = client_for(args)
     request = {"id": _upload(client, data), "with_tokens": args.with_tokens}
     if not args.yes:
         _confirm(args, client.post("cluster/restore", request | {"dry_run": True}))
     answer = client.post("cluster/restore", request)
-    print(as_json(answer) if args.json else _summary(answer, "Restored"))
+    print(as_json(answer) if args.json else _format_summary(answer, "Restored"))
     return 0
 
 
@@ -115,7 +115,7 @@ def _upload(client: NodeClient, data: bytes) -> str:
 
 
 def _confirm(args: argparse.Namespace, plan: Mapping[str, Any]) -> None:
-    print(_summary(plan, "Would restore"), file=sys.stderr)
+    print(_format_summary(plan, "Would restore"), file=sys.stderr)
     if not sys.stdin.isatty() or args.json:
         raise ArgumentError(
             "nothing was restored", why="cannot prompt for confirmation", remedy="add --yes"
@@ -125,7 +125,7 @@ def _confirm(args: argparse.Namespace, plan: Mapping[str, Any]) -> None:
         raise ArgumentError("nothing was restored", why="cancelled at the prompt")
 
 
-def _summary(answer: Mapping[str, Any], verb: str) -> str:
+def _format_summary(answer: Mapping[str, Any], verb: str) -> str:
     restored = answer["restored"]
     text = (
         f"{verb} {sum(restored.values())} of the {answer['records']} records in the backup of "

@@ -12,15 +12,15 @@ from novacron.cli.actions import (
     add_quiet_option,
     add_shared_options,
     add_task_options,
-    part,
+    quote_segment,
 )
 from novacron.cli.client import client_for
 from novacron.cli.cluster import stop_guests
-from novacron.cli.output.progress import size, span
-from novacron.cli.output.tables import as_json, cell, pairs, print_answer, table
+from novacron.cli.output.progress import format_estimate, format_size
+from novacron.cli.output.tables import as_json, cell, pairs, print_result, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import FAILED, Task, Work
-from novacron.cli.times import clock, coming
+from novacron.cli.task_progress import EXIT_FAILED, Task, TaskRunner
+from novacron.cli.times import format_time, parse_future_time
 
 
 def register(subparsers: Subparsers) -> None:
@@ -44,7 +44,7 @@ def register(subparsers: Subparsers) -> None:
         "Show the node's memory and vCPU limits, how much is allocated to VMs, and the hypervisor.",
         [("novacron node capacity --json", "for scripts")],
     )
-    _add_node(capacity)
+    _add_node_argument(capacity)
     cordon = add_node_action(
         actions,
         "cordon",
@@ -56,11 +56,11 @@ def register(subparsers: Subparsers) -> None:
             ("novacron node cordon node-b --until 18:00", "uncordon automatically"),
         ],
     )
-    _add_node(cordon)
+    _add_node_argument(cordon)
     cordon.add_argument("--reason", default="", metavar="TEXT", help="reason to show in errors")
     cordon.add_argument(
         "--until",
-        type=coming,
+        type=parse_future_time,
         metavar="TIME",
         help="when to uncordon automatically: 18:00, 2h, 2026-12-24 18:00 (default: never)",
     )
@@ -73,7 +73,7 @@ def register(subparsers: Subparsers) -> None:
         "Allow new VMs on a cordoned node again.",
         [("novacron node uncordon", "after maintenance")],
     )
-    _add_node(uncordon)
+    _add_node_argument(uncordon)
     add_quiet_option(uncordon)
     drain = add_node_action(
         actions,
@@ -86,7 +86,7 @@ def register(subparsers: Subparsers) -> None:
             ("novacron node drain --reason 'new memory'", "before host maintenance"),
         ],
     )
-    _add_node(drain)
+    _add_node_argument(drain)
     drain.add_argument("--to", metavar="NODE", help="migrate all VMs to this node")
     drain.add_argument("--reason", default="", metavar="TEXT", help="reason for the drain")
     drain.add_argument(
@@ -104,7 +104,7 @@ def register(subparsers: Subparsers) -> None:
         "Allow new VMs on the node again, and migrate back the VMs that the drain moved.",
         [("novacron node undrain", "after maintenance")],
     )
-    _add_node(undrain)
+    _add_node_argument(undrain)
     add_task_options(undrain)
     remove = add_node_action(
         actions,
@@ -116,29 +116,29 @@ def register(subparsers: Subparsers) -> None:
     )
     remove.add_argument("node", metavar="NODE", help="node name or id")
     add_quiet_option(remove)
-    add_shared_options(actions, passed_on=False)
+    add_shared_options(actions, forwardable=False)
     stop_guests.register(actions)
 
 
-def _add_node(parser: argparse.ArgumentParser) -> None:
+def _add_node_argument(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "node", nargs="?", metavar="NODE", help="node name or id (default: the connected node)"
     )
 
 
-def _at(args: argparse.Namespace, path: str) -> str:
+def _node_path(args: argparse.Namespace, path: str) -> str:
     """Return the API path that routes *path* to the selected node."""
-    return f"nodes/{part(args.node)}/{path}" if args.node else path
+    return f"nodes/{quote_segment(args.node)}/{path}" if args.node else path
 
 
-def _name(args: argparse.Namespace) -> str:
+def _node_label(args: argparse.Namespace) -> str:
     return cell(args.node) if args.node else "this node"
 
 
 def remove_node(args: argparse.Namespace) -> int:
-    answer = client_for(args).delete(f"cluster/nodes/{part(args.node)}")
+    answer = client_for(args).delete(f"cluster/nodes/{quote_segment(args.node)}")
     fates = answer.get("fates", [])
-    left = "".join(f"{_fate(vm)}\n" for vm in fates)
+    left = "".join(f"{_describe_vm_outcome(vm)}\n" for vm in fates)
     if others := sorted(set(answer["vms"]) - {vm["name"] for vm in fates}):
         left += f"VMs that have not failed over: {cell(others)}\n"
     text = (
@@ -146,10 +146,10 @@ def remove_node(args: argparse.Namespace) -> int:
         "The node rejoins if it is started again. To prevent that: "
         f"novacron certificate revoke {cell(answer['node_id'])}"
     )
-    return print_answer(args, answer, text)
+    return print_result(args, answer, text)
 
 
-def _fate(vm: Mapping[str, Any]) -> str:
+def _describe_vm_outcome(vm: Mapping[str, Any]) -> str:
     name = cell(vm["name"])
     if vm["fate"] == "lost":
         return f"{name} was lost with the node: {cell(vm['why'])}"
@@ -163,72 +163,81 @@ def drain_node(args: argparse.Namespace) -> int:
     if args.for_shutdown:
         body["for_shutdown"] = True
     if args.dry_run:
-        plan = client_for(args).post(_at(args, "node/drain/plan"), body)
+        plan = client_for(args).post(_node_path(args, "node/drain/plan"), body)
         if args.json:
             print(as_json(plan))
         else:
-            print(_planned(plan["moves"]))
-        return 0 if all(move["node"] for move in plan["moves"]) else FAILED
-    with Work(args) as work:
-        return work.carry_out(
-            [lambda client: client.post(_at(args, "node/drain"), body)],
-            lambda task: f"{_name(args)} is drained: {_moved(task['result']['moved'])}",
+            print(_format_drain_plan(plan["moves"]))
+        return 0 if all(move["node"] for move in plan["moves"]) else EXIT_FAILED
+    with TaskRunner(args) as work:
+        return work.run(
+            [lambda client: client.post(_node_path(args, "node/drain"), body)],
+            lambda task: (
+                f"{_node_label(args)} is drained: {_format_migrated(task['result']['moved'])}"
+            ),
         )
 
 
-def _planned(moves: Sequence[Mapping[str, Any]]) -> str:
+def _format_drain_plan(moves: Sequence[Mapping[str, Any]]) -> str:
     if not moves:
         return "no VMs on this node"
-    rows = [[move["vm"], move["node"] or "stays", _takes([move]), move["why"]] for move in moves]
-    text = table(("vm", "destination", "duration", "reason"), rows, prose=True)
+    rows = [
+        [move["vm"], move["node"] or "stays", _format_duration([move]), move["why"]]
+        for move in moves
+    ]
+    text = table(("vm", "destination", "duration", "reason"), rows, wrap_last=True)
     going = [move for move in moves if move["node"]]
-    total = _takes(going) if len(going) > 1 else None
+    total = _format_duration(going) if len(going) > 1 else None
     return f"{text}\ntotal: {total}" if total else text
 
 
-def _takes(moves: Sequence[Mapping[str, Any]]) -> str | None:
+def _format_duration(moves: Sequence[Mapping[str, Any]]) -> str | None:
     if any(move.get("seconds_high") is None for move in moves):
         return None
-    return span(*(sum(move[end] for move in moves) for end in ("seconds_low", "seconds_high")))
+    return format_estimate(
+        *(sum(move[end] for move in moves) for end in ("seconds_low", "seconds_high"))
+    )
 
 
-def _moved(names: Sequence[str]) -> str:
+def _format_migrated(names: Sequence[str]) -> str:
     return f"migrated {', '.join(map(cell, names))}" if names else "no VMs to migrate"
 
 
 def undrain_node(args: argparse.Namespace) -> int:
-    def said(task: Task) -> str:
-        return f"{_name(args)} accepts new VMs"
+    def summarize(task: Task) -> str:
+        return f"{_node_label(args)} accepts new VMs"
 
-    with Work(args) as work:
-        return work.carry_out([lambda client: client.post(_at(args, "node/undrain"), None)], said)
+    with TaskRunner(args) as work:
+        return work.run(
+            [lambda client: client.post(_node_path(args, "node/undrain"), None)], summarize
+        )
 
 
 def cordon_node(args: argparse.Namespace) -> int:
     body = {"reason": args.reason} | ({"until": args.until} if args.until else {})
-    answer = client_for(args).post(_at(args, "node/cordon"), body)
+    answer = client_for(args).post(_node_path(args, "node/cordon"), body)
     undo = f"`novacron node uncordon{' ' + cell(args.node) if args.node else ''}`"
-    ends = f" until {clock(args.until)}" if args.until else ""
-    return print_answer(args, answer, f"{_name(args)} is cordoned{ends}; undo with {undo}")
+    ends = f" until {format_time(args.until)}" if args.until else ""
+    return print_result(args, answer, f"{_node_label(args)} is cordoned{ends}; undo with {undo}")
 
 
 def uncordon_node(args: argparse.Namespace) -> int:
-    answer = client_for(args).post(_at(args, "node/uncordon"), None)
-    return print_answer(args, answer, f"{_name(args)} accepts new VMs")
+    answer = client_for(args).post(_node_path(args, "node/uncordon"), None)
+    return print_result(args, answer, f"{_node_label(args)} accepts new VMs")
 
 
 def show_capacity(args: argparse.Namespace) -> int:
-    answer = client_for(args).get(_at(args, "node/capacity"), "")
-    print(as_json(answer) if args.json else pairs(_readable(answer)))
+    answer = client_for(args).get(_node_path(args, "node/capacity"), "")
+    print(as_json(answer) if args.json else pairs(_capacity_fields(answer)))
     return 0
 
 
-def _readable(found: Mapping[str, Any]) -> dict[str, str]:
+def _capacity_fields(found: Mapping[str, Any]) -> dict[str, str]:
     qemu = found["qemu"]
     why = f": {qemu['why']}" if qemu["why"] else ""
     shown = {
-        "memory": f"{size(found['memory_committed_bytes'])} of {size(found['memory_limit_bytes'])} "
-        f"allocated (host has {size(found['memory_bytes'])})",
+        "memory": f"{format_size(found['memory_committed_bytes'])} of {format_size(found['memory_limit_bytes'])} "
+        f"allocated (host has {format_size(found['memory_bytes'])})",
         "vCPUs": f"{found['cpus_committed']} of {found['cpus_limit']} allocated "
         f"(host has {found['cpus']})",
         "hypervisor": f"QEMU {qemu['version']} ({qemu['path']}), {qemu['accelerator']}{why}"
@@ -237,6 +246,6 @@ def _readable(found: Mapping[str, Any]) -> dict[str, str]:
     }
     if found["cordoned"]:
         reason = f": {found['reason']}" if found["reason"] else ""
-        until = f" until {clock(found['until'])}" if found.get("until") else ""
+        until = f" until {format_time(found['until'])}" if found.get("until") else ""
         shown["cordoned"] = f"no new VMs{until}{reason}"
     return shown

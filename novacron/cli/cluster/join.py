@@ -18,11 +18,11 @@ from novacron.config.options import add_configuration_options
 from novacron.security.errors import JoinTokenError
 
 if TYPE_CHECKING:
-    from novacron.cluster.join import Outcome
+    from novacron.cluster.trust.join import Outcome
 
 T = TypeVar("T")
 
-MOST_TOKEN_BYTES = 16384
+MAX_TOKEN_BYTES = 16384
 """How much of a file or of pasted input is searched for a token."""
 
 
@@ -83,22 +83,22 @@ def register(subparsers: Subparsers) -> None:
 
 def run(args: argparse.Namespace) -> int:
     from novacron import documents
-    from novacron.cluster.addressed_token import parse_join_token as parse
-    from novacron.cluster.join import join_first
+    from novacron.cluster.trust.addressed_token import parse_join_token as parse
+    from novacron.cluster.trust.join import join_any
     from novacron.config import data_directory_for
-    from novacron.config.options import load_beside_node
+    from novacron.config.options import load_for_command
     from novacron.security.keys.references import register as hide
 
     token = parse(args.token) if args.token is not None else read_token(args.token_file, parse)
     hide(token.secret)
-    settings = load_beside_node(args).settings
+    settings = load_for_command(args).settings
     data = data_directory_for(settings)
-    url = _url(args.address)
+    url = _parse_join_url(args.address)
     # For compatibility, https://HOST tries the node's default port before the scheme's.
     ports = [url.port or DEFAULT_PORT]
     if url.scheme and not url.port:
         ports.append(urls.DEFAULT_PORTS["https"])
-    outcome = join_first(
+    outcome = join_any(
         data,
         settings,
         [(url.host, port) for port in ports],
@@ -109,26 +109,26 @@ def run(args: argparse.Namespace) -> int:
     )
     if args.json:
         found = outcome._asdict()
-        print(as_json({**found, "not_after": documents.to_text(outcome.not_after)}))
+        print(as_json({**found, "not_after": documents.format_time(outcome.not_after)}))
         return 0
     print(f"Node {outcome.node_id} joined the CA {outcome.authority}.")
     print(
-        f"Certificate {outcome.serial} is valid until {documents.to_text(outcome.not_after)} for "
+        f"Certificate {outcome.serial} is valid until {documents.format_time(outcome.not_after)} for "
         f"{', '.join(outcome.names)}; the node renews it automatically while running."
     )
     if outcome.set_aside:
         print("The node's previous CA was moved to quarantine/ in the data directory.")
-    for note in notes_of(outcome):
+    for note in join_warnings(outcome):
         print(note)
     if outcome.peer and outcome.peer not in settings.network.seeds:
         print("Next, add a seed to the configuration:")
         print(f"  network.seeds: [{outcome.peer}]")
-    options = "" if installation.is_service_directory(data.root) else same_configuration(args)
+    options = "" if installation.is_service_directory(data.root) else format_config_options(args)
     print(f"Start the node with: {installation.start_command(data.root)}{options}")
     return 0
 
 
-def notes_of(outcome: Outcome) -> list[str]:
+def join_warnings(outcome: Outcome) -> list[str]:
     """Return the warnings to show after a join."""
     notes = [cell(note) for note in outcome.notes]
     if outcome.left_out:
@@ -142,7 +142,7 @@ def notes_of(outcome: Outcome) -> list[str]:
     return notes
 
 
-def same_configuration(args: argparse.Namespace) -> str:
+def format_config_options(args: argparse.Namespace) -> str:
     options = [("--config", file) for file in args.config]
     options += [("--set", f"{each.key}={each.value}") for each in args.settings]
     if args.data_dir:
@@ -150,7 +150,7 @@ def same_configuration(args: argparse.Namespace) -> str:
     return "".join(f" {name} {shlex.quote(value)}" for name, value in options)
 
 
-def _url(text: str) -> urls.Url:
+def _parse_join_url(text: str) -> urls.Url:
     # An IPv6 address without a port needs no brackets.
     is_bare = text.count(":") > 1 and not any(mark in text for mark in "[/@")
     url = parse_address(f"[{text.strip()}]" if is_bare else text)
@@ -168,15 +168,15 @@ def read_token(path: str, parse: Callable[[str], T]) -> T:
     try:
         if path == "-":
             return _read_pasted(parse)
-        with rights.reading(path), open(path, "rb") as file:
-            data = file.read(MOST_TOKEN_BYTES)
+        with rights.as_reader(path), open(path, "rb") as file:
+            data = file.read(MAX_TOKEN_BYTES)
     except OSError as exc:
         raise ArgumentError(
             f"cannot read the join token from {path}",
             why=exc.strerror or type(exc).__name__,
             remedy="give the path of the token file, or - to paste the token",
         ) from exc
-    return parse(_as_text(data))
+    return parse(_decode_ascii(data))
 
 
 def _read_pasted(parse: Callable[[str], T]) -> T:
@@ -185,15 +185,15 @@ def _read_pasted(parse: Callable[[str], T]) -> T:
     if typed:
         print("Paste the token and press Enter (an empty line cancels):", file=sys.stderr)
     data = b""
-    while line := sys.stdin.buffer.readline(MOST_TOKEN_BYTES - len(data)):
+    while line := sys.stdin.buffer.readline(MAX_TOKEN_BYTES - len(data)):
         data += line
         with contextlib.suppress(JoinTokenError):
-            return parse(_as_text(data))
+            return parse(_decode_ascii(data))
         if typed and not line.strip():
             break
-    return parse(_as_text(data))
+    return parse(_decode_ascii(data))
 
 
-def _as_text(data: bytes) -> str:
+def _decode_ascii(data: bytes) -> str:
     """Decode *data*, dropping non-ASCII bytes, so UTF-16 and byte order marks are harmless."""
     return data.decode("ascii", "ignore")

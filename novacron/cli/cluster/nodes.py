@@ -6,18 +6,18 @@ import argparse
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from novacron.cli.actions import add_asking_options, add_node_action
-from novacron.cli.client import NodeLacksError, client_for
+from novacron.cli.actions import add_client_options, add_node_action
+from novacron.cli.client import ResourceMissingError, client_for
 from novacron.cli.client_errors import NodeBusyError
-from novacron.cli.output.progress import size
+from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.times import clock, latest
+from novacron.cli.times import format_last_seen, format_time
 
 Node = Mapping[str, Any]
 
 _COLUMNS = ("name", "state", "seen_by", "vms", "free_memory", "mode", "version", "id", "address")
-_LEAST = ("address", "id", "version", "mode")
+_OPTIONAL_COLUMNS = ("address", "id", "version", "mode")
 
 
 def register(subparsers: Subparsers) -> None:
@@ -33,40 +33,40 @@ def register(subparsers: Subparsers) -> None:
             ("novacron nodes --json", "include full ids, labels and vCPUs"),
         ],
     )
-    add_asking_options(parser, passed_on=False)
+    add_client_options(parser, forwardable=False)
 
 
 def show_nodes(args: argparse.Namespace) -> int:
-    answer = _read(client_for(args).get)
-    shown = args.essence = _shown(answer["nodes"])
+    answer = _fetch_nodes(client_for(args).get)
+    shown = args.essence = _format_nodes(answer["nodes"])
     print(as_json(answer) if args.json else shown)
     return 0
 
 
-def _read(get: Callable[[str], Any]) -> Any:
+def _fetch_nodes(get: Callable[[str], Any]) -> Any:
     try:
         return get("cluster/nodes")
-    except (NodeLacksError, NodeBusyError):
+    except (ResourceMissingError, NodeBusyError):
         # The node runs an older release, or has VMs disabled.
         return get("nodes")
 
 
-def _shown(nodes: list[Node]) -> str:
-    notes = [note for node in nodes if (note := _note(node))]
-    lines = [table(_COLUMNS, [_row(node) for node in nodes], least=_LEAST)]
+def _format_nodes(nodes: list[Node]) -> str:
+    notes = [note for node in nodes if (note := _node_note(node))]
+    lines = [table(_COLUMNS, [_node_row(node) for node in nodes], optional=_OPTIONAL_COLUMNS)]
     return "\n".join([*lines, "", *notes] if notes else lines)
 
 
-def _row(node: Node) -> list[Any]:
+def _node_row(node: Node) -> list[Any]:
     vms, limit = node.get("vms"), node.get("memory_limit_bytes")
     seen = len(node.get("seen_by", ()))
     others = seen + len(node.get("not_seen_by", ()))
     return [
         node["name"],
-        _state(node),
+        _format_state(node),
         f"{seen} of {others}" if others else None,
         f"{vms['running']} of {vms['all']}" if vms else None,
-        None if limit is None else size(max(0, limit - node["memory_committed_bytes"])),
+        None if limit is None else format_size(max(0, limit - node["memory_committed_bytes"])),
         node.get("mode"),
         node.get("version"),
         # A prefix long enough to identify the node.
@@ -75,7 +75,7 @@ def _row(node: Node) -> list[Any]:
     ]
 
 
-def _state(node: Node) -> str:
+def _format_state(node: Node) -> str:
     if node["state"] in ("this node", "id in use twice"):
         state = str(node["state"])
     else:
@@ -83,7 +83,7 @@ def _state(node: Node) -> str:
     return f"{state}, cordoned" if node.get("cordoned") else state
 
 
-def _note(node: Node) -> str:
+def _node_note(node: Node) -> str:
     """Return the note about *node* to print below the table, or an empty string."""
     name = cell(node["name"])
     notes = [_state_note(node)]
@@ -102,7 +102,7 @@ def _state_note(node: Node) -> str:
     name = cell(node["name"])
     if node.get("status") == "unknown":
         heard = node["heard_at"]
-        since = f"last seen {latest(heard)}" if heard else "never seen by this node"
+        since = f"last seen {format_last_seen(heard)}" if heard else "never seen by this node"
         if not node["seen_by"]:
             return f"{name} is unknown: {since}; no peer sees it"
         text = f"{name} is unknown: {since}; seen by {', '.join(map(cell, node['seen_by']))}"
@@ -111,6 +111,6 @@ def _state_note(node: Node) -> str:
         return text
     if node.get("cordoned"):
         reason = f": {cell(node['reason'])}" if node["reason"] else ""
-        until = f" until {clock(node['until'])}" if node["until"] else ""
+        until = f" until {format_time(node['until'])}" if node["until"] else ""
         return f"{name} is cordoned{until}{reason}"
     return ""

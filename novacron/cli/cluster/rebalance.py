@@ -6,12 +6,12 @@ import argparse
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from novacron.cli.actions import add_asking_options, add_node_action, add_task_options
+from novacron.cli.actions import add_client_options, add_node_action, add_task_options
 from novacron.cli.client import client_for
-from novacron.cli.output.progress import size
+from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import Task, Work
+from novacron.cli.task_progress import Task, TaskRunner
 
 
 def register(subparsers: Subparsers) -> None:
@@ -33,48 +33,48 @@ def register(subparsers: Subparsers) -> None:
     )
     parser.add_argument("--dry-run", action="store_true", help="show the plan without migrating")
     add_task_options(parser)
-    add_asking_options(parser, passed_on=False)
+    add_client_options(parser, forwardable=False)
 
 
 def rebalance(args: argparse.Namespace) -> int:
     body = {"even": args.even}
     if args.dry_run:
         plan = client_for(args).post("cluster/rebalance/plan", body)
-        print(as_json(plan) if args.json else _planned(plan, args.even))
+        print(as_json(plan) if args.json else _format_plan(plan, args.even))
         return 0
-    with Work(args) as work:
-        return work.carry_out([lambda client: client.post("cluster/rebalance", body)], _done)
+    with TaskRunner(args) as work:
+        return work.run([lambda client: client.post("cluster/rebalance", body)], _format_result)
 
 
-def _planned(plan: Mapping[str, Any], even: bool) -> str:
+def _format_plan(plan: Mapping[str, Any], even: bool) -> str:
     if not plan["moves"]:
         hint = "" if even else "; `novacron rebalance --even` spreads VMs evenly"
-        return f"no migration would improve the balance{hint}{_refused(plan['refused'])}"
+        return f"no migration would improve the balance{hint}{_format_refused(plan['refused'])}"
     rows = [
         [
             move["vm"],
-            f"{cell(move['from_node'])} {_change(move, 0)}",
-            f"{cell(move['to_node'])} {_change(move, 1)}",
+            f"{cell(move['from_node'])} {_format_load_change(move, 0)}",
+            f"{cell(move['to_node'])} {_format_load_change(move, 1)}",
             f"{move['gain']:.0%}",
-            f"up to {size(move['bytes'])}" + ("" if move["live"] else ", stopped"),
+            f"up to {format_size(move['bytes'])}" + ("" if move["live"] else ", stopped"),
         ]
         for move in plan["moves"]
     ]
-    return table(("vm", "from", "to", "gain", "cost"), rows) + _refused(plan["refused"])
+    return table(("vm", "from", "to", "gain", "cost"), rows) + _format_refused(plan["refused"])
 
 
-def _change(move: Mapping[str, Any], node: int) -> str:
+def _format_load_change(move: Mapping[str, Any], node: int) -> str:
     return f"({move['before'][node]:.0%} to {move['after'][node]:.0%} full)"
 
 
-def _refused(refused: Sequence[str]) -> str:
+def _format_refused(refused: Sequence[str]) -> str:
     return "".join(f"\nnot migrated: {cell(one)}" for one in refused)
 
 
-def _done(task: Task) -> str:
+def _format_result(task: Task) -> str:
     result = task["result"]
     moves = [f"{cell(move['vm'])} migrated to {cell(move['to_node'])}" for move in result["moves"]]
     nothing = "no VM was migrated" if result.get("failed") else "nothing to migrate"
     # Failed migrations are reported as an error afterwards.
     refused = [one for one in result["refused"] if one not in result.get("failed", ())]
-    return ("\n".join(moves) or nothing) + _refused(refused)
+    return ("\n".join(moves) or nothing) + _format_refused(refused)

@@ -12,23 +12,23 @@ from typing import TYPE_CHECKING, Any, Final
 
 from novacron import installation
 from novacron.address import host_of, is_loopback
-from novacron.cli.actions import add_asking_options, add_node_action
+from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.client import client_for
-from novacron.cli.cluster.join import notes_of, read_token, same_configuration
+from novacron.cli.cluster.join import format_config_options, join_warnings, read_token
 from novacron.cli.context_file import LOCAL
-from novacron.cli.stored import ArgumentError, Subparsers, add_action, duration, report
+from novacron.cli.stored import ArgumentError, Subparsers, add_action, parse_duration, report
 from novacron.config import cluster_settings, data_directory_for
 from novacron.config.loaded import LoadedConfiguration, as_plain
 from novacron.config.options import load_from, running_configuration
 from novacron.errors import ConfigError, NovaCronError
 
 if TYPE_CHECKING:
-    from novacron.cluster.addressed_token import AddressedToken
-    from novacron.cluster.join import Outcome
+    from novacron.cluster.trust.addressed_token import AddressedToken
+    from novacron.cluster.trust.join import Outcome
 
 FIRST_SESSION_SECONDS: Final = 20.0
 _ADVERTISED: Final = "network.advertise_address"
-_FAILED: Final = {"1": "failed; the error message says whether anything was changed"}
+_EXIT_CODES: Final = {"1": "failed; the error message says whether anything was changed"}
 
 
 def register(actions: Subparsers) -> None:
@@ -38,7 +38,7 @@ def register(actions: Subparsers) -> None:
         "Create a cluster with this node as first member",
         "Make this node listen for peers and remote clients, and restart its service. The settings are\nwritten to cluster-settings.json in the data directory; your configuration overrides them.\nVMs keep running, and the command is safe to repeat.",
         [("novacron cluster init --address 192.0.2.10", "on the first host")],
-        _FAILED,
+        _EXIT_CODES,
     )
     parser.add_argument("--address", metavar="IP", help="address to advertise to other hosts")
     parser.set_defaults(run=init)
@@ -59,9 +59,9 @@ def register(actions: Subparsers) -> None:
     )
     parser.add_argument("name", metavar="NAME", help="name of the new node")
     parser.add_argument(
-        "--ttl", type=duration, metavar="TIME", help="token lifetime (default: 10m)"
+        "--ttl", type=parse_duration, metavar="TIME", help="token lifetime (default: 10m)"
     )
-    add_asking_options(parser, passed_on=False)
+    add_client_options(parser, forwardable=False)
 
     parser = add_action(
         actions,
@@ -69,7 +69,7 @@ def register(actions: Subparsers) -> None:
         "Join a cluster with a token from `cluster add`",
         "Set this node's name, addresses and seeds, join the cluster and restart the service. VMs keep\nrunning. A failed join leaves the node unchanged, and the command is safe to repeat. Stop the\nnode first if it is not managed by systemd.",
         [("novacron cluster join --token-file -", "paste the token")],
-        _FAILED,
+        _EXIT_CODES,
     )
     parser.add_argument(
         "--token-file", metavar="FILE", required=True, help="join token file; - for standard input"
@@ -97,32 +97,32 @@ class LocalNode:
         self.configured = load_from(args, with_cluster_settings=False)
         self.directory = data_directory_for(self.configured.settings)
         self.running = running_configuration(self.directory)
-        self.is_service = systemd_service.controls(self.directory.root)
+        self.is_service = systemd_service.can_control(self.directory.root)
 
     def given_address(self) -> str:
         """Return the host from ``--address``, the configuration or an earlier run, else ""."""
-        from novacron.cluster.host_settings import own_address
+        from novacron.cluster.trust.host_settings import parse_local_address
 
         if self._args.address is not None:
-            return own_address(self._args.address)
+            return parse_local_address(self._args.address)
         if advertised := self.configured.settings.network.advertise_address:
             return host_of(advertised)
         # The file may be corrupt or predate an address change; it is then rewritten.
         with contextlib.suppress(ConfigError):
-            return own_address(host_of(load_from(self._args).value(_ADVERTISED) or ""))
+            return parse_local_address(host_of(load_from(self._args).value(_ADVERTISED) or ""))
         return ""
 
-    def choose(self, host: str, token: AddressedToken | None = None) -> dict[str, Any]:
-        from novacron.cluster import host_settings
+    def choose_settings(self, host: str, token: AddressedToken | None = None) -> dict[str, Any]:
+        from novacron.cluster.trust import host_settings
 
         port = self.configured.settings.network.port
         if self.running and not host_settings.is_set(self.configured, "network.port"):
             port = self.running["network"]["port"]  # The service may have been given an option.
         name, seeds = (token.node_name, token.seeds) if token else ("", ())
-        return host_settings.choose(self.configured, host, port, name=name, seeds=seeds)
+        return host_settings.choose_settings(self.configured, host, port, name=name, seeds=seeds)
 
     @contextlib.contextmanager
-    def trying(self, values: Mapping[str, Any]) -> Iterator[LoadedConfiguration]:
+    def apply_settings(self, values: Mapping[str, Any]) -> Iterator[LoadedConfiguration]:
         """Store *values* and yield the merged configuration; roll the file back on failure."""
         from novacron.durable import make_directory, remove_durably
         from novacron.security.storage import disk_errors, read_file, write_file
@@ -141,7 +141,7 @@ class LocalNode:
                 write_file(path, before, 0o644)
             raise
 
-    def not_in_effect(self, loaded: LoadedConfiguration) -> list[str]:
+    def pending_keys(self, loaded: LoadedConfiguration) -> list[str]:
         """Return the cluster settings that are not in effect; all if the node is stopped."""
         running = running_configuration(self.directory) or {}
         return [
@@ -162,7 +162,7 @@ class LocalNode:
             notes.append(
                 "The advertised address is loopback: nodes on other hosts cannot reach this node."
             )
-        root, pending = self.directory.root, self.not_in_effect(loaded)
+        root, pending = self.directory.root, self.pending_keys(loaded)
         if pending and self.is_service:
             notes.append(
                 f"The service runs with different values of {', '.join(pending)}: remove them from /etc/novacron/environment and the unit's drop-ins, and restart the service."
@@ -170,7 +170,7 @@ class LocalNode:
         elif pending and installation.is_service_directory(root):
             notes.append("Next: sudo systemctl restart novacron")
         elif pending:
-            options = same_configuration(self._args)
+            options = format_config_options(self._args)
             stop = f"novacron stop{options}; " if self.running else ""
             notes.append(f"Next: {stop}novacron boot{options}")
         return notes
@@ -178,12 +178,12 @@ class LocalNode:
 
 def init(args: argparse.Namespace) -> int:
     from novacron.cli.systemd_service import systemctl
-    from novacron.cluster.errors import LivedNodeError
+    from novacron.cluster.errors import NodeInitializedError
     from novacron.security.pki.joined_material import read_joined
 
     node = LocalNode(args)
     if node.configured.settings.security.certificate or read_joined(node.directory):
-        raise LivedNodeError(
+        raise NodeInitializedError(
             "cannot create a cluster on this node",
             why="the node has already joined a cluster, or its certificate comes from an external CA",
             remedy="run `novacron nodes` to list members, or `novacron cluster add NAME` to add a host",
@@ -194,10 +194,10 @@ def init(args: argparse.Namespace) -> int:
             "cannot determine the address to advertise to other hosts",
             remedy="add --address with one of the addresses that `ip address` lists",
         )
-    values = node.choose(host)
+    values = node.choose_settings(host)
     with _interruptible(), contextlib.ExitStack() as undo:
-        with node.trying(values) as loaded:
-            if node.is_service and node.not_in_effect(loaded):
+        with node.apply_settings(values) as loaded:
+            if node.is_service and node.pending_keys(loaded):
                 undo.callback(_recover_service, node)
                 systemctl("restart")
         undo.pop_all()
@@ -213,8 +213,8 @@ def init(args: argparse.Namespace) -> int:
 def add(args: argparse.Namespace) -> int:
     from novacron.cli.output.tables import cell
 
-    wanted = {"node_name": args.name.strip(), "with_addresses": True}
-    answer = client_for(args).post("join-tokens", wanted | ({"ttl": args.ttl} if args.ttl else {}))
+    request = {"node_name": args.name.strip(), "with_addresses": True}
+    answer = client_for(args).post("join-tokens", request | ({"ttl": args.ttl} if args.ttl else {}))
     report(args, answer, answer["token"])
     if not args.json and sys.stdout.isatty():
         print(
@@ -227,15 +227,17 @@ def add(args: argparse.Namespace) -> int:
 
 def join(args: argparse.Namespace) -> int:
     from novacron.cli.systemd_service import systemctl
-    from novacron.cluster import addressed_token, host_settings
-    from novacron.cluster.join import earlier_outcome
+    from novacron.cluster.trust import addressed_token, host_settings
+    from novacron.cluster.trust.join import previous_join
     from novacron.security.keys.references import register as hide
 
     token = read_token(args.token_file, addressed_token.parse)
     hide(token.token.secret)
     node = LocalNode(args)
-    values = node.choose(node.given_address() or host_settings.address_towards(token.seeds), token)
-    outcome = earlier_outcome(node.directory, token.token, time.time()) if node.running else None
+    values = node.choose_settings(
+        node.given_address() or host_settings.source_address_for(token.seeds), token
+    )
+    outcome = previous_join(node.directory, token.token, time.time()) if node.running else None
     if outcome is None and node.running and not node.is_service:
         service = installation.is_service_directory(node.directory.root)
         raise ArgumentError(
@@ -243,27 +245,27 @@ def join(args: argparse.Namespace) -> int:
             why="this command can only restart a systemd service, and only with sudo",
             remedy="run this command with sudo"
             if service
-            else f"run `novacron stop{same_configuration(args)}`, then retry",
+            else f"run `novacron stop{format_config_options(args)}`, then retry",
         )
     with _interruptible(), contextlib.ExitStack() as undo:
-        with node.trying(values) as loaded:
+        with node.apply_settings(values) as loaded:
             if outcome is None:
                 if node.is_service:
                     undo.callback(_recover_service, node)
                     systemctl("stop")
                 host_settings.check_ports_free(loaded)
-                outcome = _ask_voters(node, loaded, token, force=args.force)
+                outcome = _join_via_voters(node, loaded, token, force=args.force)
         undo.pop_all()
     try:
-        if node.is_service and node.not_in_effect(loaded):
+        if node.is_service and node.pending_keys(loaded):
             systemctl("restart")
     finally:
         # Even if the service fails to start: the join has succeeded.
         if not args.json:
             name = token.node_name or "This node"
             print(f"{name} joined the cluster at {values[_ADVERTISED]}.", flush=True)
-    notes = [*notes_of(outcome), *node.notes(values, loaded)]
-    if not node.not_in_effect(loaded) and not _meets_a_peer(args):
+    notes = [*join_warnings(outcome), *node.notes(values, loaded)]
+    if not node.pending_keys(loaded) and not _wait_for_peer(args):
         notes.append(
             f"No peer is connected yet: check that {', '.join(token.seeds)} is reachable from this host. See `novacron peers` for details."
         )
@@ -273,17 +275,17 @@ def join(args: argparse.Namespace) -> int:
     return 0
 
 
-def _ask_voters(
+def _join_via_voters(
     node: LocalNode, loaded: LoadedConfiguration, token: AddressedToken, *, force: bool
 ) -> Outcome:
     from novacron.address import split_address
-    from novacron.cluster.join import join_first
+    from novacron.cluster.trust.join import join_any
 
     addresses = [split_address(address) for address in token.api_addresses]
-    return join_first(node.directory, loaded.settings, addresses, token.token, force=force)
+    return join_any(node.directory, loaded.settings, addresses, token.token, force=force)
 
 
-def _meets_a_peer(args: argparse.Namespace) -> bool:
+def _wait_for_peer(args: argparse.Namespace) -> bool:
     local = {"context": LOCAL, "address": None, "token_file": None, "ca_file": None}
     deadline = time.monotonic() + FIRST_SESSION_SECONDS
     # If the node cannot be queried, e.g. without an admin token, do not warn.

@@ -13,12 +13,12 @@ from novacron.cli.client import client_for
 from novacron.cli.client_errors import (
     NodeBusyError,
     NodeDeniedError,
-    NodeLacksError,
     NodeRefusedError,
+    ResourceMissingError,
 )
 from novacron.cli.cluster import backup, setup
 from novacron.cli.node.status import items_of
-from novacron.cli.output.progress import seconds
+from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
 
@@ -77,7 +77,7 @@ def recover(args: argparse.Namespace) -> int:
         # Older nodes reject this field.
         body["start_over"] = True
     answer = client_for(args).post("cluster/recover", body)
-    print(as_json(answer) if args.json else _shown(answer))
+    print(as_json(answer) if args.json else _format_status(answer))
     return 0
 
 
@@ -85,7 +85,9 @@ def status(args: argparse.Namespace) -> int:
     client = client_for(args)
     answer = client.get("cluster")
     # Show the status even if listing VMs is denied or fails.
-    with contextlib.suppress(NodeBusyError, NodeDeniedError, NodeLacksError, NodeRefusedError):
+    with contextlib.suppress(
+        NodeBusyError, NodeDeniedError, ResourceMissingError, NodeRefusedError
+    ):
         listed = client.get("cluster/vms")
         answer["vms"] = [
             {name: vm.get(name) for name in _VM_FIELDS}
@@ -93,11 +95,11 @@ def status(args: argparse.Namespace) -> int:
             if vm.get("replica") or vm.get("on_node_loss") == "restart"
         ]
         answer["forecast"] = client.get("cluster/forecast")["nodes"]
-    print(as_json(answer) if args.json else _shown(answer))
+    print(as_json(answer) if args.json else _format_status(answer))
     return 0
 
 
-def _shown(answer: Mapping[str, Any]) -> str:
+def _format_status(answer: Mapping[str, Any]) -> str:
     lines = [f"{cell(answer.get('mode'))}: {cell(answer.get('why'))}"]
     if answer.get("mode") == "gossip":
         lines.append("No VM fails over to this node; VMs arrive only by migration.")
@@ -128,19 +130,21 @@ def _shown(answer: Mapping[str, Any]) -> str:
         lines += ["", "Nodes that cannot vote:"]
         lines += [f"  {cell(row.get('name'))}: {cell(row['cannot_vote'])}" for row in others]
     if answer.get("vms"):
-        lines += ["", *_survivors(answer["vms"], answer.get("forecast", []))]
-    losses = [_loss(node) for node in answer.get("forecast", []) if node["vms"]]
+        lines += ["", *_format_failover_vms(answer["vms"], answer.get("forecast", []))]
+    losses = [_format_node_loss(node) for node in answer.get("forecast", []) if node["vms"]]
     return "\n".join([*lines, "", *losses] if losses else lines)
 
 
-def _loss(node: Mapping[str, Any]) -> str:
+def _format_node_loss(node: Mapping[str, Any]) -> str:
     waiting = [cell(vm["name"]) for vm in node["vms"] if not vm["restarts_on"]]
     count = len(node["vms"])
     text = f"If {cell(node['name'])} fails: {count - len(waiting)} of {count} fail-over VMs restart"
     return f"{text}; cannot restart {', '.join(waiting)}." if waiting else f"{text}."
 
 
-def _survivors(vms: list[Mapping[str, Any]], forecast: list[Mapping[str, Any]]) -> list[str]:
+def _format_failover_vms(
+    vms: list[Mapping[str, Any]], forecast: list[Mapping[str, Any]]
+) -> list[str]:
     """Format what would happen to each fail-over or replicated VM if its node failed."""
     rows, notes = [], []
     reasons = {vm["id"]: vm["why"] for node in forecast for vm in node["vms"]}
@@ -148,7 +152,7 @@ def _survivors(vms: list[Mapping[str, Any]], forecast: list[Mapping[str, Any]]) 
         replica, loss = vm["replica"] or {}, "none"
         if replica:
             at = replica["copied_at"]
-            loss = f"the last {seconds(max(0.0, time.time() - at))}" if at else "all"
+            loss = f"the last {format_seconds(max(0.0, time.time() - at))}" if at else "all"
         down = vm["state"] == "unknown"
         why = vm["why"] if down else vm["exposed"] or reasons.get(vm["id"])
         fate = "restarts" if vm["on_node_loss"] == "restart" and not why else "waits"

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import StoredNode, Subparsers, add_action
-from novacron.cli.task_progress import FAILED
+from novacron.cli.task_progress import EXIT_FAILED
 
 if TYPE_CHECKING:
     from novacron.orchestration.vms.host_shutdown import Outcome
@@ -63,4 +63,4 @@ def stop_guests(args: argparse.Namespace) -> int:
         print(as_json({"vms": [outcome._asdict() for outcome in outcomes]}))
     elif not outcomes:
         print("no VM is running")
-    return 0 if all(outcome.result == "shut_down" for outcome in outcomes) else FAILED
+    return 0 if all(outcome.result == "shut_down" for outcome in outcomes) else EXIT_FAILED

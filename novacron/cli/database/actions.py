@@ -11,25 +11,25 @@ from pathlib import Path
 from typing import Any
 
 from novacron import rights
-from novacron.cli.database.commands import node_id_of
-from novacron.cli.output.progress import size
-from novacron.cli.output.progress_bar import Advance
+from novacron.cli.database.commands import read_node_id
+from novacron.cli.output.progress import format_size
+from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.parser import version
 from novacron.cli.stored import ArgumentError, StoredNode
-from novacron.config.options import load_beside_node
+from novacron.config.options import load_for_command
 from novacron.database.copies.loader import check_revision
 from novacron.database.copies.operations import (
+    ExistingContent,
     Finding,
-    Occupant,
     Operations,
-    Restored,
+    RestoreResult,
     Verification,
-    instant,
+    format_timestamp,
 )
 from novacron.database.copies.reader import BackupFile, open_file
 from novacron.database.copies.sqlite import SqliteOperations
-from novacron.database.copies.sqlite_restore import stopped_node
+from novacron.database.copies.sqlite_restore import lock_out_node
 from novacron.database.copies.sqlite_tables import SqliteSnapshot
 from novacron.database.copies.tables import (
     BackupInvalidError,
@@ -41,10 +41,10 @@ from novacron.database.copies.writer import unused_name, write_backup
 from novacron.database.schema import migrations_after
 from novacron.database.store import DatabaseCorruptError
 
-PENDING = 3
+EXIT_PENDING = 3
 
 
-class DatabaseAdvance(Advance):
+class DatabaseProgress(ProgressDisplay):
     """A context manager that shows the progress of a database operation on standard error."""
 
     def __call__(self, step: str, rows: int = 0, total: int = 0, size_: int = 0) -> None:
@@ -52,7 +52,7 @@ class DatabaseAdvance(Advance):
         if total:
             parts.append(f"{rows} of {total} rows")
         if size_:
-            parts.append(size(size_))
+            parts.append(format_size(size_))
         self.show(", ".join(parts), rows, total)
 
 
@@ -64,23 +64,23 @@ def operations_of(node: StoredNode, engine: str | None = None) -> Operations:
 
         kind = PostgresqlOperations
     return kind(
-        node.settings.database, node.directory, node_id_of(node), lambda: authorities_of(node)
+        node.settings.database, node.directory, read_node_id(node), lambda: cluster_ca_hashes(node)
     )
 
 
-def authorities_of(node: StoredNode) -> tuple[str, ...]:
+def cluster_ca_hashes(node: StoredNode) -> tuple[str, ...]:
     """Return the CA key hashes that identify the cluster: first, trusted, then former CAs.
 
     Raises:
       CertificateError: The CA certificate is missing or unreadable.
       RootsError: The trust bundle is corrupt.
     """
-    from novacron.cli.security.certificate import read
+    from novacron.cli.security.certificate import read_certificate_file
     from novacron.security.pki import inspection, trust_bundle
 
     outside = node.settings.security.ca_certificate
     path = Path(outside) if outside else node.directory.pki / "ca.pem"
-    data = read(path)
+    data = read_certificate_file(path)
     roots = inspection.load_certificates(data, str(path), "security.ca_certificate")
     trusted = [inspection.key_hash(root.public_key()) for root in roots]
     document = None if outside else trust_bundle.read(data, str(path))
@@ -97,7 +97,7 @@ def show_status(args: argparse.Namespace) -> int:
         _print_status(found)
     if found["state"] == "unusable":
         return 1
-    return 0 if found["state"] == "current" else PENDING
+    return 0 if found["state"] == "current" else EXIT_PENDING
 
 
 def _print_status(found: dict[str, Any]) -> None:
@@ -105,7 +105,7 @@ def _print_status(found: dict[str, Any]) -> None:
     tables, backups = found.pop("tables"), found.pop("backups")
     shown = {name.replace("_", " "): value for name, value in found.items() if value is not None}
     if found["size"] is not None:
-        shown["size"] = size(found["size"])
+        shown["size"] = format_size(found["size"])
     shown["pending"] = ", ".join(found["pending"]) or "none"
     print(pairs(shown))
     if tables:
@@ -113,7 +113,7 @@ def _print_status(found: dict[str, Any]) -> None:
         print(table(("table", "rows"), [[row["table"], row["rows"]] for row in tables]))
     print()
     if backups:
-        rows = [[row["made"], size(row["size"]), row["file"]] for row in backups]
+        rows = [[row["made"], format_size(row["size"]), row["file"]] for row in backups]
         print(table(("backup", "size", "file"), rows))
     else:
         print("No backups found.")
@@ -132,9 +132,9 @@ def migrate_schema(args: argparse.Namespace) -> int:
             print("\n".join(f"  {step}" for step in pending))
         else:
             print("The schema is up to date.")
-        return PENDING if pending else 0
-    node.record("database.migrate", target.place, steps=pending)
-    with DatabaseAdvance(silent=args.json) as report:
+        return EXIT_PENDING if pending else 0
+    node.audit("database.migrate", target.place, steps=pending)
+    with DatabaseProgress(silent=args.json) as report:
         done = target.migrate(report)
     if args.json:
         document = {"pending": [], "migrated": True, "from": done.before, "to": done.after}
@@ -172,10 +172,10 @@ def _print_findings(place: str, done: Verification, *, as_document: bool) -> Non
 
 def _verify_backup(args: argparse.Namespace) -> int:
 
-    busy_timeout = load_beside_node(args).settings.database.busy_timeout
+    busy_timeout = load_for_command(args).settings.database.busy_timeout
     try:
-        source = _open_named(Path(args.backup), busy_timeout)
-        with closing(source), DatabaseAdvance(silent=args.json) as report:
+        source = _open_backup(Path(args.backup), busy_timeout)
+        with closing(source), DatabaseProgress(silent=args.json) as report:
             source.verify(report)
             document = _describe_file(source)
     except (BackupInvalidError, DatabaseCorruptError) as error:
@@ -194,8 +194,8 @@ def _verify_backup(args: argparse.Namespace) -> int:
     return 0
 
 
-def _open_named(path: Path, busy_timeout: float) -> BackupFile | SqliteSnapshot:
-    with rights.reading(path):
+def _open_backup(path: Path, busy_timeout: float) -> BackupFile | SqliteSnapshot:
+    with rights.as_reader(path):
         return open_file(path, busy_timeout=busy_timeout)
 
 
@@ -205,9 +205,9 @@ def back_up(args: argparse.Namespace) -> int:
     source = operations_of(node)
     path = Path(args.file) if args.file else unused_name(source.backups, "novacron")
     started = time.monotonic()
-    with DatabaseAdvance(silent=args.json) as report, closing(source.open_snapshot()) as snapshot:
-        node.record("database.backup", source.place, file=str(path.absolute()))
-        with rights.writing(path) if args.file else nullcontext():
+    with DatabaseProgress(silent=args.json) as report, closing(source.open_snapshot()) as snapshot:
+        node.audit("database.backup", source.place, file=str(path.absolute()))
+        with rights.as_writer(path) if args.file else nullcontext():
             made = write_backup(snapshot, path, version(), report)
     took = time.monotonic() - started
     if args.json:
@@ -221,7 +221,7 @@ def back_up(args: argparse.Namespace) -> int:
         print(as_json(document))
     else:
         rows = made.header.rows
-        print(f"{made.path}: {rows} rows, {size(made.size)}, in {took:.1f} s.")
+        print(f"{made.path}: {rows} rows, {format_size(made.size)}, in {took:.1f} s.")
         print(f"SHA-256 (stored in the trailer): {made.sha256}")
     return 0
 
@@ -231,8 +231,8 @@ def restore_backup(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=True)
     target = operations_of(node)
     busy_timeout = node.settings.database.busy_timeout
-    with closing(_open_named(Path(args.file), busy_timeout)) as source:
-        return _replace(args, node, target, source)
+    with closing(_open_backup(Path(args.file), busy_timeout)) as source:
+        return _replace_database(args, node, target, source)
 
 
 def copy_database(args: argparse.Namespace) -> int:
@@ -249,18 +249,18 @@ def copy_database(args: argparse.Namespace) -> int:
     own = Path(node.settings.database.path or node.directory.database / "novacron.db")
     path = Path(name) if name else own
     # Writes by a running node after the copy starts would be lost.
-    with rights.reading(path):
+    with rights.as_reader(path):
         found = path.stat() if path.exists() else None
     mine = found is not None and own.exists() and os.path.samestat(found, own.stat())
     stopped = mine and not args.force
-    with stopped_node(node.directory, "copy") if stopped else nullcontext():
-        with rights.reading(path):
+    with lock_out_node(node.directory, "copy") if stopped else nullcontext():
+        with rights.as_reader(path):
             source = SqliteSnapshot(path, busy_timeout=node.settings.database.busy_timeout)
         with closing(source):
-            return _replace(args, node, target, source)
+            return _replace_database(args, node, target, source)
 
 
-def _replace(
+def _replace_database(
     args: argparse.Namespace,
     node: StoredNode,
     target: Operations,
@@ -270,30 +270,32 @@ def _replace(
 
     check_revision(source)
     if not args.adopt:
-        target.check_adoption(source)
-    with DatabaseAdvance(silent=args.json) as report:
+        target.check_snapshot_owner(source)
+    with DatabaseProgress(silent=args.json) as report:
         source.verify(report)
-    with target.alone(args.action, force=args.force):
-        there = target.occupant()
+    with target.exclusive_access(args.action, force=args.force):
+        there = target.existing_content()
         if not args.adopt:
-            target.check_occupant(there)
+            target.check_existing_owner(there)
         if there is not None and (there.rows or there.fault):
             _confirm(args, target, there, yes=args.force if args.action == "copy" else args.yes)
-        node.record(
+        node.audit(
             f"database.{args.action}",
             target.place,
             source=source.place,
             replaces=None if there is None else {"rows": there.rows, "fault": there.fault},
         )
-        with DatabaseAdvance(silent=args.json) as report:
+        with DatabaseProgress(silent=args.json) as report:
             done = target.restore(source, report, keep=not args.discard)
-    _say_restored(args, target, source, there, done)
+    _print_restored(args, target, source, there, done)
     return 0
 
 
-def _confirm(args: argparse.Namespace, target: Operations, there: Occupant, *, yes: bool) -> None:
+def _confirm(
+    args: argparse.Namespace, target: Operations, there: ExistingContent, *, yes: bool
+) -> None:
 
-    words = _words(there)
+    words = _describe_existing(there)
     if not args.json or not yes:
         print(f"{target.place} will be replaced: {words}.", file=sys.stderr)
     if yes:
@@ -319,9 +321,9 @@ def _confirm(args: argparse.Namespace, target: Operations, there: Occupant, *, y
     )
 
 
-def _words(there: Occupant) -> str:
+def _describe_existing(there: ExistingContent) -> str:
 
-    parts = [f"{there.rows} rows", size(there.size)]
+    parts = [f"{there.rows} rows", format_size(there.size)]
     if there.revision is not None:
         parts.append(f"schema version {there.revision}")
     if there.owner is not None:
@@ -331,12 +333,12 @@ def _words(there: Occupant) -> str:
     return ", ".join(parts)
 
 
-def _say_restored(
+def _print_restored(
     args: argparse.Namespace,
     target: Operations,
     source: Snapshot,
-    there: Occupant | None,
-    done: Restored,
+    there: ExistingContent | None,
+    done: RestoreResult,
 ) -> None:
     if args.json:
         document = {
@@ -367,7 +369,7 @@ def _describe_file(source: Snapshot) -> dict[str, Any]:
     document: dict[str, Any] = {"file": source.place}
     if isinstance(source, BackupFile):
         document |= {
-            "made": instant(source.header.created),
+            "made": format_timestamp(source.header.created),
             "novacron": source.header.version,
             "size": source.size,
             "sha256": source.sha256,

@@ -118,7 +118,7 @@ def _register_copies(actions: Subparsers) -> None:
         action="store_true",
         help="PostgreSQL: restore even while nodes are registered as running",
     )
-    _add_replacing(restore)
+    _add_replace_options(restore)
 
     copy = add_action(
         actions,
@@ -152,10 +152,10 @@ def _register_copies(actions: Subparsers) -> None:
         action="store_true",
         help="replace existing data, even while nodes are using either database",
     )
-    _add_replacing(copy)
+    _add_replace_options(copy)
 
 
-def _add_replacing(parser: argparse.ArgumentParser) -> None:
+def _add_replace_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--adopt",
         action="store_true",
@@ -175,7 +175,7 @@ def _run(args: argparse.Namespace) -> int:
     return ACTIONS[args.action](args)
 
 
-def node_id_of(node: StoredNode) -> NodeId:
+def read_node_id(node: StoredNode) -> NodeId:
     """Read the node id from the data directory. Raises NoNodeError if that fails."""
 
     from novacron.environment.identity import decode_identity

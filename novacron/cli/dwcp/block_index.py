@@ -7,7 +7,7 @@ import contextlib
 from typing import TYPE_CHECKING
 
 from novacron.cli.manual import Formatter, manual
-from novacron.cli.output.progress import size
+from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import StoredNode, Subparsers, add_action
 
@@ -51,7 +51,7 @@ def register(actions: Subparsers) -> None:
     clear.set_defaults(run=clear_index)
 
 
-def _library(node: StoredNode) -> BlockLibrary:
+def _open_library(node: StoredNode) -> BlockLibrary:
     from novacron.dwcp.hde.blocks.library import BlockLibrary
 
     directory = node.directory.root / "dwcp" / "blocks"
@@ -59,15 +59,15 @@ def _library(node: StoredNode) -> BlockLibrary:
 
 
 def show_index(args: argparse.Namespace) -> int:
-    with contextlib.closing(_library(StoredNode(args, change=False))) as library:
-        found = sorted(library.facts())
+    with contextlib.closing(_open_library(StoredNode(args, change=False))) as library:
+        found = sorted(library.index_statistics())
     rows = [
         [
             cell(each.tenant),
             each.files,
-            size(each.indexed_bytes),
+            format_size(each.indexed_bytes),
             each.blocks,
-            size(each.size_bytes),
+            format_size(each.size_bytes),
         ]
         for each in found
     ]
@@ -82,8 +82,8 @@ def show_index(args: argparse.Namespace) -> int:
 
 def clear_index(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=True)
-    node.record("hde.index.clear", args.tenant or "all")
-    with contextlib.closing(_library(node)) as library:
+    node.audit("hde.index.clear", args.tenant or "all")
+    with contextlib.closing(_open_library(node)) as library:
         library.clear(args.tenant)
     if args.json:
         print(as_json({"cleared": args.tenant}))

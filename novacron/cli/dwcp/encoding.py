@@ -6,26 +6,26 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from novacron.cli.output.progress import ratio, seconds, size
+from novacron.cli.output.progress import format_ratio, format_seconds, format_size
 from novacron.cli.output.tables import cell, table
 
-_WAYS = (("zero", "zeros"), ("raw", "raw"), ("lz4", "lz4"), ("zstd", "zstd"))
-SHOWN_DECISIONS = 8
+_ENCODINGS = (("zero", "zeros"), ("raw", "raw"), ("lz4", "lz4"), ("zstd", "zstd"))
+MAX_SHOWN_DECISIONS = 8
 
 
-def encoding(coding: Mapping[str, Any]) -> str:
+def format_encoding(coding: Mapping[str, Any]) -> str:
     """Format the ``coding`` field of a transfer as a table with notes."""
     if not coding["bytes"]:
         return "encoding: no data yet"
-    rows = [_row(name, coding[way]) for way, name in _WAYS if coding[way]["chunks"]]
-    chunks = sum(coding[way]["chunks"] for way, _ in _WAYS)
+    rows = [_row(name, coding[way]) for way, name in _ENCODINGS if coding[way]["chunks"]]
+    chunks = sum(coding[way]["chunks"] for way, _ in _ENCODINGS)
     rows.append(
         [
             "total",
             chunks,
-            size(coding["bytes"]),
-            size(coding["wire_bytes"]),
-            ratio(coding["ratio"]) if coding["ratio"] is not None else None,
+            format_size(coding["bytes"]),
+            format_size(coding["wire_bytes"]),
+            format_ratio(coding["ratio"]) if coding["ratio"] is not None else None,
         ]
     )
     if coding["delta"]["chunks"]:
@@ -34,20 +34,22 @@ def encoding(coding: Mapping[str, Any]) -> str:
     lines += _notes(coding)
     spent = {stage: spent for stage, spent in coding["cpu_seconds"].items() if spent >= 0.0005}
     if spent:
-        total = seconds(sum(spent.values()))
-        stages = ", ".join(f"{cell(stage)} {seconds(value)}" for stage, value in spent.items())
+        total = format_seconds(sum(spent.values()))
+        stages = ", ".join(
+            f"{cell(stage)} {format_seconds(value)}" for stage, value in spent.items()
+        )
         lines += ["", f"CPU: {total} ({stages})"]
     decisions = coding["decisions"]
     if decisions:
         lines += ["", "recent codec changes:"]
-        lines += [f"  {_decision(one)}" for one in decisions[-SHOWN_DECISIONS:]]
+        lines += [f"  {_format_decision(one)}" for one in decisions[-MAX_SHOWN_DECISIONS:]]
     return "\n".join(lines)
 
 
 def _row(name: str, coded: Mapping[str, Any]) -> list[Any]:
     content, wire = coded["bytes"], coded["wire_bytes"]
-    shown = ratio(content / wire) if wire else None
-    return [name, coded["chunks"], size(content), size(wire), shown]
+    shown = format_ratio(content / wire) if wire else None
+    return [name, coded["chunks"], format_size(content), format_size(wire), shown]
 
 
 def _notes(coding: Mapping[str, Any]) -> list[str]:
@@ -66,13 +68,13 @@ def _notes(coding: Mapping[str, Any]) -> list[str]:
     return ["", *notes] if notes else []
 
 
-def _decision(one: Mapping[str, Any]) -> str:
+def _format_decision(one: Mapping[str, Any]) -> str:
     at = time.strftime("%H:%M:%S", time.localtime(one["at"]))
-    parts = [f"link {size(one['link_bps'])}/s" if one["link_bps"] else ""]
+    parts = [f"link {format_size(one['link_bps'])}/s" if one["link_bps"] else ""]
     if one["encode_bps"]:
-        parts.append(f"encoder {size(one['encode_bps'])}/s per thread")
+        parts.append(f"encoder {format_size(one['encode_bps'])}/s per thread")
     if one["ratio"] > 0:
-        parts.append(ratio(one["ratio"]))
+        parts.append(format_ratio(one["ratio"]))
     figures = ", ".join(part for part in parts if part)
     shown = f" ({figures})" if figures else ""
     return f"{at} {cell(one['before'])} to {cell(one['after'])}: {cell(one['why'])}{shown}"

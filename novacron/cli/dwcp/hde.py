@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any
 from novacron import rights
 from novacron.cli.dwcp import block_index
 from novacron.cli.manual import Formatter, manual
-from novacron.cli.output.progress import size
+from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.stored import Subparsers, add_action
 
 if TYPE_CHECKING:
     from novacron.dwcp.hde.training import Trained
 
-FAILED = 1
+EXIT_FAILED = 1
 
 
 def register(subparsers: Subparsers) -> None:
@@ -89,20 +89,20 @@ def register(subparsers: Subparsers) -> None:
 
 
 def show_encoding(args: argparse.Namespace) -> int:
-    from novacron.config.options import load_beside_node
+    from novacron.config.options import load_for_command
     from novacron.dwcp.hde.overview import overview
 
-    found = overview(load_beside_node(args).settings.dwcp.hde)
+    found = overview(load_for_command(args).settings.dwcp.hde)
     codecs, messages = found["codecs"], found["messages"]
     whole = all(not one["why"] for one in codecs) and not messages["faults"]
     if args.json:
         print(as_json(found))
-        return 0 if whole else FAILED
+        return 0 if whole else EXIT_FAILED
     rows = [
         [one["codec"], "no" if one["why"] else "yes", one["version"] or None, one["why"] or None]
         for one in codecs
     ]
-    print(table(("data codec", "usable", "library", "reason"), rows, prose=True))
+    print(table(("data codec", "usable", "library", "reason"), rows, wrap_last=True))
     print()
     columns = ("id", "origin", "bytes", "sha256", "file")
     dictionaries = [
@@ -111,27 +111,27 @@ def show_encoding(args: argparse.Namespace) -> int:
     ]
     print(f"messages: zstd {messages['library'] or 'missing'}")
     if dictionaries:
-        print(table(columns, dictionaries, least=("sha256",)))
+        print(table(columns, dictionaries, optional=("sha256",)))
     for fault in messages["faults"]:
         print(f"not used: {cell(fault)}")
     print()
     print(pairs(found["settings"]))
-    return 0 if whole else FAILED
+    return 0 if whole else EXIT_FAILED
 
 
 def train_dictionary(args: argparse.Namespace) -> int:
     from novacron.durable import write_durably
-    from novacron.dwcp.hde.dictionary import file_of
+    from novacron.dwcp.hde.dictionary import serialize_dictionary
     from novacron.dwcp.hde.training import DEFAULT_BYTES, read_samples, train
 
-    directory = args.samples if args.samples is not None else _kept(args)
-    with rights.reading(directory):
+    directory = args.samples if args.samples is not None else _recorded_messages_dir(args)
+    with rights.as_reader(directory):
         samples = read_samples(directory)
     trained = train(samples, DEFAULT_BYTES if args.size is None else args.size)
     made = trained.dictionary
     try:
-        with rights.writing(args.output):
-            write_durably(args.output, file_of(made.id, made.content))
+        with rights.as_writer(args.output):
+            write_durably(args.output, serialize_dictionary(made.id, made.content))
     except OSError as exc:
         from novacron.dwcp.hde.errors import TrainingError
 
@@ -140,11 +140,15 @@ def train_dictionary(args: argparse.Namespace) -> int:
             why=exc.strerror or str(exc),
             remedy="choose a file in an existing, writable directory",
         ) from exc
-    print(as_json(_as_json(trained, args.output)) if args.json else _words(trained, args.output))
+    print(
+        as_json(_as_json(trained, args.output))
+        if args.json
+        else _format_training(trained, args.output)
+    )
     return 0
 
 
-def _kept(args: argparse.Namespace) -> Path:
+def _recorded_messages_dir(args: argparse.Namespace) -> Path:
     """Return the directory of recorded messages. Raises TrainingError if there is none."""
     from novacron.cli.stored import StoredNode
     from novacron.dwcp.hde.errors import TrainingError
@@ -160,7 +164,7 @@ def _kept(args: argparse.Namespace) -> Path:
     return directory
 
 
-def _words(trained: Trained, path: Path) -> str:
+def _format_training(trained: Trained, path: Path) -> str:
     made, gain = trained.dictionary, trained.gain
     saved = 1 - gain.trained / gain.shipped if gain.shipped else 0.0
     verdict = (
@@ -174,16 +178,16 @@ def _words(trained: Trained, path: Path) -> str:
         table(
             ("", "bytes", "relative"),
             [
-                ["uncompressed", size(gain.plain), "100%"],
-                ["built-in", size(gain.shipped), _share(gain.shipped, gain.plain)],
-                ["trained", size(gain.trained), _share(gain.trained, gain.plain)],
+                ["uncompressed", format_size(gain.plain), "100%"],
+                ["built-in", format_size(gain.shipped), _percent(gain.shipped, gain.plain)],
+                ["trained", format_size(gain.trained), _percent(gain.trained, gain.plain)],
             ],
         ),
     ]
     return "\n".join(lines)
 
 
-def _share(part: int, whole: int) -> str:
+def _percent(part: int, whole: int) -> str:
     return f"{part / whole:.1%}" if whole else "-"
 
 

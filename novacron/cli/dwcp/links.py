@@ -6,12 +6,12 @@ import argparse
 from collections.abc import Mapping
 from typing import Any
 
-from novacron.cli.actions import add_asking_options, add_node_action
+from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.client import client_for
-from novacron.cli.output.progress import SHORT_ID, between, size
+from novacron.cli.output.progress import SHORT_ID_LENGTH, format_range, format_size
 from novacron.cli.output.tables import as_json, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.times import clock, latest
+from novacron.cli.times import format_last_seen, format_time
 
 
 def register(subparsers: Subparsers) -> None:
@@ -26,7 +26,7 @@ def register(subparsers: Subparsers) -> None:
             ("novacron links --json", "include recent samples and predicted ranges"),
         ],
     )
-    add_asking_options(parser, passed_on=False)
+    add_client_options(parser, forwardable=False)
 
 
 def show(args: argparse.Namespace) -> int:
@@ -38,35 +38,39 @@ def show(args: argparse.Namespace) -> int:
         print("no links yet: a link is measured during transfers and migrations")
     else:
         columns = ("to", "state", "rate", "next 30 s", "measured", "predictor", "reason")
-        print(table(columns, [_link(link) for link in links], least=("measured",), prose=True))
-        if flows := [_flow(link, flow) for link in links for flow in link["flows"]]:
+        print(
+            table(
+                columns, [_link_row(link) for link in links], optional=("measured",), wrap_last=True
+            )
+        )
+        if flows := [_flow_row(link, flow) for link in links for flow in link["flows"]]:
             print()
             print(table(("to", "flow", "rate", "limit", "floor", "deadline"), flows))
     return 0
 
 
-def _rate(count: float) -> str | None:
-    return f"{size(count)}/s" if count else None
+def _format_rate(count: float) -> str | None:
+    return f"{format_size(count)}/s" if count else None
 
 
-def _link(link: Mapping[str, Any]) -> list[Any]:
+def _link_row(link: Mapping[str, Any]) -> list[Any]:
     band, at = link["band"], link["measured_at"]
     return [
         link["name"],
         link["state"],
-        None if link["state"] == "idle" else _rate(link["rate_bps"]),
-        band and between(size(band["low_bps"]), size(band["high_bps"])) + "/s",
-        at and latest(at),
+        None if link["state"] == "idle" else _format_rate(link["rate_bps"]),
+        band and format_range(format_size(band["low_bps"]), format_size(band["high_bps"])) + "/s",
+        at and format_last_seen(at),
         link["expert"],
         link["why"],
     ]
 
 
-def _flow(link: Mapping[str, Any], flow: Mapping[str, Any]) -> list[Any]:
+def _flow_row(link: Mapping[str, Any], flow: Mapping[str, Any]) -> list[Any]:
     name = flow["name"]
     return [
         link["name"],
-        f"migration of {name}" if flow["kind"] == "move" else f"transfer {name[:SHORT_ID]}",
-        *(_rate(flow[key]) for key in ("rate_bps", "held_bps", "floor_bps")),
-        clock(flow["deadline_at"], precise=True),
+        f"migration of {name}" if flow["kind"] == "move" else f"transfer {name[:SHORT_ID_LENGTH]}",
+        *(_format_rate(flow[key]) for key in ("rate_bps", "held_bps", "floor_bps")),
+        format_time(flow["deadline_at"], precise=True),
     ]

@@ -20,23 +20,30 @@ from novacron.cli.client_errors import (
     OutcomeUnknownError,
 )
 from novacron.cli.dwcp.transfer_arguments import (
-    codec,
     local_path,
-    rate,
+    parse_codec,
+    parse_rate,
     require_utf8,
     split_sources,
     split_target,
 )
-from novacron.cli.follower import Follower, follow
+from novacron.cli.follower import RetryingClient, follow_transfers
 from novacron.cli.manual import Formatter, manual
-from novacron.cli.output.progress import Screen, View, is_complete, open_screen, summary, verb
+from novacron.cli.output.progress import (
+    Screen,
+    View,
+    direction_verb,
+    format_summary,
+    is_complete,
+    open_screen,
+)
 from novacron.cli.output.tables import as_json, cell
-from novacron.cli.stored import Subparsers, duration
+from novacron.cli.stored import Subparsers, parse_duration
 from novacron.config.options import add_configuration_options
 from novacron.errors import ApiError, ConflictError, NovaCronError, UnavailableError
 
-FAILED = 1
-_MOST_LISTED = 20
+EXIT_FAILED = 1
+_MAX_LISTED_FILES = 20
 _RENAME = "rename the file, for example with convmv"
 
 _EXIT_CODES = {
@@ -70,7 +77,7 @@ class TransferCancelledError(ApiError, ConflictError):
 
 
 def register(subparsers: Subparsers) -> None:
-    send_parser = _add(
+    send_parser = _add_transfer_command(
         subparsers,
         "send",
         "Send files to another node",
@@ -100,20 +107,20 @@ def register(subparsers: Subparsers) -> None:
     )
     send_parser.add_argument(
         "--codec",
-        type=codec,
+        type=parse_codec,
         metavar="CODEC",
         help="compression: auto (fastest overall), off (for data whose content must not show in the transfer size), lz4, zstd, zstd:LEVEL (default: dwcp.hde.codec)",
     )
     send_parser.add_argument(
         "--floor",
-        type=rate,
+        type=parse_rate,
         dest="floor_bps",
         metavar="RATE",
         help="minimum bandwidth to reserve against other traffic on the link: 20M, 200Mbit",
     )
     send_parser.set_defaults(run=send)
 
-    receive_parser = _add(
+    receive_parser = _add_transfer_command(
         subparsers,
         "receive",
         "Receive files from another node",
@@ -132,7 +139,7 @@ def register(subparsers: Subparsers) -> None:
     receive_parser.set_defaults(run=receive)
 
 
-def _add(
+def _add_transfer_command(
     subparsers: Subparsers,
     name: str,
     help: str,
@@ -151,7 +158,7 @@ def _add(
     )
     parser.add_argument(
         "--limit",
-        type=rate,
+        type=parse_rate,
         default=0,
         metavar="RATE",
         help="rate limit in bytes per second: 500k, 10M, 1.5G (decimal), 64MiB (binary), or in bits: 800Mbit (default: none)",
@@ -164,7 +171,7 @@ def _add(
     )
     parser.add_argument(
         "--deadline",
-        type=duration,
+        type=parse_duration,
         metavar="TIME",
         help="fail unless finished within TIME (90s, 30m, 12h, 2d); other traffic on the link is throttled to meet it (default: none)",
     )
@@ -204,22 +211,22 @@ def send(args: argparse.Namespace) -> int:
                 name, f"send the file separately as {node}:NAME with a UTF-8 name, or {_RENAME}"
             )
     with Staging(args, detaching_option="--detach" if args.detach else "") as staging:
-        paths = [_source(staging, one, recursive=args.recursive) for one in args.paths]
+        paths = [_resolve_source(staging, one, recursive=args.recursive) for one in args.paths]
         request = {"direction": "send", "node": node, "paths": paths, "path": path}
-        status = _run(args, request)
+        status = _run_transfer(args, request)
     if staging.skipped:
         raise TransferIncompleteError(
             f"transfer incomplete: {len(staging.skipped)} skipped",
-            why="\n".join(map(cell, staging.skipped[:_MOST_LISTED])),
+            why="\n".join(map(cell, staging.skipped[:_MAX_LISTED_FILES])),
             remedy="all other files were sent; make these readable, and send the targets of symbolic links directly",
         )
     return status
 
 
-def _source(staging: Staging, text: str, *, recursive: bool) -> str:
-    with rights.reading(text):
+def _resolve_source(staging: Staging, text: str, *, recursive: bool) -> str:
+    with rights.as_reader(text):
         path = local_path(text)
-    copy = staging.source(text, recursive=recursive, is_utf8=locales.is_utf8(path))
+    copy = staging.stage_source(text, recursive=recursive, is_utf8=locales.is_utf8(path))
     if copy is None:
         return require_utf8(path, _RENAME)
     return f"{copy}/." if path.endswith("/.") else str(copy)
@@ -229,15 +236,15 @@ def receive(args: argparse.Namespace) -> int:
     node, paths = split_sources(
         [require_utf8(one, f"on the source node, {_RENAME}") for one in args.sources]
     )
-    with rights.reading(args.path):
+    with rights.as_reader(args.path):
         path = local_path(args.path)
         is_directory = path.endswith(("/", "/.")) or os.path.isdir(path)
     request = {"direction": "receive", "node": node, "paths": paths, "path": path}
     with Staging(args, detaching_option="--detach" if args.detach else "") as staging:
-        inbox = staging.destination(args.path, is_utf8=locales.is_utf8(path))
+        inbox = staging.stage_destination(args.path, is_utf8=locales.is_utf8(path))
         if inbox is None:
             require_utf8(path, "receive to another path, then move the files")
-            return _run(args, request)
+            return _run_transfer(args, request)
         into = is_directory or len(paths) > 1 or paths[0].endswith("/.")
 
         def target(name: str) -> Path:
@@ -249,10 +256,10 @@ def receive(args: argparse.Namespace) -> int:
 
         for source in () if args.overwrite else paths:
             refuse_existing(target(os.path.basename(source.rstrip("/"))))
-        return _run(args, request | {"path": f"{inbox}/"}, when_done=deliver)
+        return _run_transfer(args, request | {"path": f"{inbox}/"}, when_done=deliver)
 
 
-def _run(
+def _run_transfer(
     args: argparse.Namespace, request: dict[str, Any], when_done: Callable[[], None] | None = None
 ) -> int:
     request |= {
@@ -268,16 +275,16 @@ def _run(
     request |= {name: value for name, value in chosen.items() if value is not None}
     screen = open_screen(sys.stderr, silent=args.json or args.quiet or args.detach)
     with contextlib.closing(screen):
-        return _run_on(screen, args, request, when_done)
+        return _start_and_follow(screen, args, request, when_done)
 
 
-def _run_on(
+def _start_and_follow(
     screen: Screen,
     args: argparse.Namespace,
     request: dict[str, Any],
     when_done: Callable[[], None] | None,
 ) -> int:
-    follower = Follower(args, screen.say)
+    follower = RetryingClient(args, screen.notify)
     try:
         view = follower.client.post("transfers", request, f"{request['direction']} the files")
     except KeyboardInterrupt:
@@ -291,7 +298,7 @@ def _run_on(
             print(as_json(view) if args.json else view["id"])
         return 0
     try:
-        [view] = follow(follower, [view["id"]], screen)
+        [view] = follow_transfers(follower, [view["id"]], screen)
     except KeyboardInterrupt:
         screen.close()
         return _cancel(follower, view["id"])
@@ -304,10 +311,10 @@ def _run_on(
     screen.close()
     if when_done is not None and view["state"] == "done":
         when_done()
-    return _report(view, args)
+    return _report_result(view, args)
 
 
-def _cancel(follower: Follower, id: str) -> int:
+def _cancel(follower: RetryingClient, id: str) -> int:
     try:
         follower.client.post(f"transfers/{id}/cancel", None, "cancel the transfer")
     except NovaCronError as error:
@@ -323,23 +330,23 @@ def _cancel(follower: Follower, id: str) -> int:
     return EXIT_INTERRUPTED
 
 
-def _report(view: View, args: argparse.Namespace) -> int:
+def _report_result(view: View, args: argparse.Namespace) -> int:
     if args.json:
         print(as_json(view))
     elif view["state"] != "done":
         raise_failure(view)
     elif not args.quiet:
-        print(summary(view))
+        print(format_summary(view))
     if view["files_skipped"] and not args.json:
         raise TransferIncompleteError(
-            f"not all files were {verb(view)}: {view['files_skipped']} skipped",
-            why=left_out(view),
+            f"not all files were {direction_verb(view)}: {view['files_skipped']} skipped",
+            why=format_skipped(view),
             remedy="all other files were transferred; make these readable by the node's user, and give the targets of symbolic links directly",
         )
-    return 0 if is_complete(view) else FAILED
+    return 0 if is_complete(view) else EXIT_FAILED
 
 
-def left_out(view: View) -> str:
+def format_skipped(view: View) -> str:
     """Return one line for each skipped file that the node reports."""
     lines = [f"{cell(each['path'])}: {cell(each['why'])}" for each in view["skipped"]]
     more = view["files_skipped"] - len(lines)

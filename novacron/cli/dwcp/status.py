@@ -9,7 +9,7 @@ from typing import Any
 from novacron.cli.client import add_node_options, client_for
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.node.status import items_of
-from novacron.cli.output.progress import SHORT_ID, size
+from novacron.cli.output.progress import SHORT_ID_LENGTH, format_size
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.stored import Subparsers
 from novacron.config.options import add_configuration_options
@@ -55,31 +55,31 @@ def show(args: argparse.Namespace) -> int:
     }
     if rest:
         print(pairs(rest))
-    print(table(("", "configured", "actual", "reason"), rows, prose=True))
+    print(table(("", "configured", "actual", "reason"), rows, wrap_last=True))
     links = items_of(answer, "links")
     if not links:
         print("\nno links to other nodes")
     for link in links:
         print()
-        print(_headline(link, answer.get("rdma") or {}))
+        print(_format_link(link, answer.get("rdma") or {}))
         if args.streams:
             streams = items_of(link, "streams")
             columns = ("id", "state", "transport", "rtt", "rate", "sent", "received", "retransmits", "congestion")  # fmt: skip
             least = ("congestion", "transport", "received", "state")
-            print(table(columns, [_stream(stream) for stream in streams], least=least))
+            print(table(columns, [_stream_row(stream) for stream in streams], optional=least))
     return 0
 
 
-def _headline(link: Mapping[str, Any], node_rdma: Mapping[str, Any]) -> str:
+def _format_link(link: Mapping[str, Any], node_rdma: Mapping[str, Any]) -> str:
     streams = items_of(link, "streams")
     counters = link.get("counters") or {}
     crypt = "encrypted" if link.get("encrypted") else "not encrypted"
     lines = [
         f"{cell(link.get('peer'))}: version {cell(link.get('protocol'))} over "
         f"{cell(link.get('mover'))}, {crypt}, {len(streams)} {'stream' if len(streams) == 1 else 'streams'}",
-        f"  sent {size(counters.get('sent_bytes', 0))}, "
-        f"received {size(counters.get('received_bytes', 0))}, "
-        f"resent {size(counters.get('resent_bytes', 0))}",
+        f"  sent {format_size(counters.get('sent_bytes', 0))}, "
+        f"received {format_size(counters.get('received_bytes', 0))}, "
+        f"resent {format_size(counters.get('resent_bytes', 0))}",
     ]
     if link.get("why"):
         lines.append(f"  degraded: {cell(link['why'])}")
@@ -106,7 +106,7 @@ def _path_lines(link: Mapping[str, Any]) -> list[str]:
     if queue.get("state"):
         line = f"  queue: {cell(queue['state'])}"
         if queue.get("pace_bps"):
-            line += f", paced at {size(queue['pace_bps'])}/s"
+            line += f", paced at {format_size(queue['pace_bps'])}/s"
         if queue.get("least_rtt_us"):
             line += (
                 f", round trip {queue.get('rtt_us', 0) / 1000:.1f} ms"
@@ -116,17 +116,17 @@ def _path_lines(link: Mapping[str, Any]) -> list[str]:
     return lines
 
 
-def _stream(stream: Mapping[str, Any]) -> list[Any]:
+def _stream_row(stream: Mapping[str, Any]) -> list[Any]:
     rtt = stream.get("rtt_us")
     rate = stream.get("delivery_rate")
     return [
-        str(stream.get("id", ""))[:SHORT_ID],
+        str(stream.get("id", ""))[:SHORT_ID_LENGTH],
         stream.get("state"),
         stream.get("mover"),
         f"{rtt / 1000:.1f} ms" if rtt else None,
-        f"{size(rate)}/s" if rate else None,
-        size(stream.get("sent_bytes", 0)),
-        size(stream.get("received_bytes", 0)),
+        f"{format_size(rate)}/s" if rate else None,
+        format_size(stream.get("sent_bytes", 0)),
+        format_size(stream.get("received_bytes", 0)),
         stream.get("total_retrans"),
         stream.get("congestion") or None,
     ]

@@ -8,10 +8,10 @@ import re
 
 from novacron.errors import ApiError, InvalidError
 from novacron.locales import is_utf8
-from novacron.text import rate as text_as_rate
+from novacron.text import parse_rate as text_as_rate
 
 _CODEC = re.compile(r"(auto|off|lz4|zstd)(?::(-?[0-9]{1,2}))?")
-_MAX_RATE = 2**63 - 1
+_MAX_BYTES_PER_SECOND = 2**63 - 1
 
 
 class TransferArgumentError(ApiError, InvalidError):
@@ -94,19 +94,19 @@ def require_utf8(path: str, remedy: str) -> str:
     return path
 
 
-def rate(text: str) -> int:
+def parse_rate(text: str) -> int:
     """Parse ``10M``, ``1.5GiB/s``, ``800Mbit`` or ``none`` into bytes per second."""
     if text in ("none", "0"):
         return 0
     value = text_as_rate(text)
-    if value is not None and 1 <= value <= _MAX_RATE:
+    if value is not None and 1 <= value <= _MAX_BYTES_PER_SECOND:
         return value
     raise argparse.ArgumentTypeError(
         "expected 500k, 10M, 1.5G (bytes per second, decimal), 64MiB (binary), 800Mbit, or none"
     )
 
 
-def codec(text: str) -> str:
+def parse_codec(text: str) -> str:
     """Validate a codec argument: ``auto``, ``off``, ``lz4``, ``zstd`` or ``zstd:LEVEL``."""
     match = _CODEC.fullmatch(text)
     if match is not None:

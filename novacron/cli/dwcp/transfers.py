@@ -9,26 +9,26 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from novacron.cli.client import add_node_options, client_for
-from novacron.cli.dwcp.encoding import encoding
-from novacron.cli.dwcp.transfer_arguments import rate
-from novacron.cli.follower import Follower, follow
+from novacron.cli.dwcp.encoding import format_encoding
+from novacron.cli.dwcp.transfer_arguments import parse_rate
+from novacron.cli.follower import RetryingClient, follow_transfers
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.node.status import items_of
 from novacron.cli.output.progress import (
-    SHORT_ID,
+    SHORT_ID_LENGTH,
     View,
-    fraction,
+    format_seconds,
+    format_size,
+    fraction_done,
     is_complete,
     open_screen,
-    seconds,
-    size,
 )
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.times import clock
+from novacron.cli.times import format_time
 from novacron.config.options import add_configuration_options
 
-FAILED = 1
+EXIT_FAILED = 1
 
 
 def register(subparsers: Subparsers) -> None:
@@ -48,7 +48,7 @@ def register(subparsers: Subparsers) -> None:
     )
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
 
-    listing = _add(
+    listing = _add_subcommand(
         actions,
         "list",
         "List transfers",
@@ -58,7 +58,7 @@ def register(subparsers: Subparsers) -> None:
     listing.add_argument("--active", action="store_true", help="only active transfers")
     listing.set_defaults(run=list_transfers)
 
-    show = _add(
+    show = _add_subcommand(
         actions,
         "show",
         "Show the details of a transfer",
@@ -68,7 +68,7 @@ def register(subparsers: Subparsers) -> None:
     show.add_argument("id", metavar="ID", help="transfer id")
     show.set_defaults(run=show_transfer)
 
-    watch = _add(
+    watch = _add_subcommand(
         actions,
         "watch",
         "Watch transfers until they finish",
@@ -96,11 +96,11 @@ def register(subparsers: Subparsers) -> None:
         ),
     ):
         examples = [(f"novacron transfers {name} 5f0c", "by id prefix")]
-        action = _add(actions, name, summary, description, examples)
+        action = _add_subcommand(actions, name, summary, description, examples)
         action.add_argument("ids", nargs="+", metavar="ID", help="transfer ids")
         action.set_defaults(run=change_transfers)
 
-    limit = _add(
+    limit = _add_subcommand(
         actions,
         "limit",
         "Set the rate limit of a transfer",
@@ -113,14 +113,14 @@ def register(subparsers: Subparsers) -> None:
     limit.add_argument("id", metavar="ID", help="transfer id")
     limit.add_argument(
         "rate",
-        type=rate,
+        type=parse_rate,
         metavar="RATE",
         help="bytes per second: 500k, 10M, 1.5G (decimal), 64MiB (binary); bits: 800Mbit; or none",
     )
     limit.set_defaults(run=limit_transfer)
 
 
-def _add(
+def _add_subcommand(
     actions: Subparsers,
     name: str,
     help: str,
@@ -156,22 +156,22 @@ _COLUMNS = (
 )
 
 
-def _row(view: View) -> list[Any]:
+def _transfer_row(view: View) -> list[Any]:
     paths = view["paths"] or [None]  # unknown on the receiving side
     more = len(paths) - 1
     moving = view["state"] in ("moving", "finishing")
     eta = view["eta_seconds"]
     return [
-        view["id"][:SHORT_ID],
+        view["id"][:SHORT_ID_LENGTH],
         view["direction"],
-        str(view["peer"])[:SHORT_ID],
+        str(view["peer"])[:SHORT_ID_LENGTH],
         view["state"],
-        f"{fraction(view):.0%}",
-        size(view["bytes_total"]),
-        f"{size(view['rate_bps'])}/s" if moving else None,
-        seconds(eta) if moving and eta is not None else None,
+        f"{fraction_done(view):.0%}",
+        format_size(view["bytes_total"]),
+        f"{format_size(view['rate_bps'])}/s" if moving else None,
+        format_seconds(eta) if moving and eta is not None else None,
         f"{view['files_done']}/{view['files_total']}",
-        clock(view["finished_at"] or view["started_at"] or view["created_at"]),
+        format_time(view["finished_at"] or view["started_at"] or view["created_at"]),
         f"{paths[0]} and {more} more" if more else paths[0],
         view["destination"],
     ]
@@ -187,10 +187,10 @@ def list_transfers(args: argparse.Namespace) -> int:
         print("no transfers")
         return 0
     least = ("files", "peer", "size", "time", "destination")
-    print(table(_COLUMNS, [_row(view) for view in views], least=least))
+    print(table(_COLUMNS, [_transfer_row(view) for view in views], optional=least))
     for view in views:
         if view["state"] == "failed" and view["why"]:
-            print(f"\n{view['id'][:SHORT_ID]} failed: {cell(view['why'])}")
+            print(f"\n{view['id'][:SHORT_ID_LENGTH]} failed: {cell(view['why'])}")
             if view["remedy"]:
                 print(f"  remedy: {cell(view['remedy'])}")
     return 0
@@ -208,35 +208,35 @@ _SIZES = (
 
 
 def show_transfer(args: argparse.Namespace) -> int:
-    view = client_for(args).get(f"transfers/{_id(args.id)}")
+    view = client_for(args).get(f"transfers/{_quote_id(args.id)}")
     if args.json:
         print(as_json(view))
         return 0
     shown = dict(view)
     for name in _SIZES:
-        shown[name] = f"{shown[name]} ({size(shown[name])})"
+        shown[name] = f"{shown[name]} ({format_size(shown[name])})"
     for name in ("created_at", "started_at", "finished_at", "deadline_at"):
-        shown[name] = clock(shown[name], precise=True)
+        shown[name] = format_time(shown[name], precise=True)
     coding = shown.pop("coding")
-    shown["rate_bps"] = f"{size(shown['rate_bps'])}/s"
-    shown["wire_rate_bps"] = f"{size(shown['wire_rate_bps'])}/s"
+    shown["rate_bps"] = f"{format_size(shown['rate_bps'])}/s"
+    shown["wire_rate_bps"] = f"{format_size(shown['wire_rate_bps'])}/s"
     print(pairs(shown))
     print()
-    print(encoding(coding))
+    print(format_encoding(coding))
     return 0
 
 
 def watch_transfers(args: argparse.Namespace) -> int:
     screen = open_screen(sys.stdout, silent=args.json)
-    follower = Follower(args, screen.say)
+    follower = RetryingClient(args, screen.notify)
 
     def print_object(view: View) -> None:
         print(json.dumps(view, ensure_ascii=False), flush=True)
 
     try:
-        views = follow(
+        views = follow_transfers(
             follower,
-            [_id(id) for id in args.ids],
+            [_quote_id(id) for id in args.ids],
             screen,
             print_object if args.json else lambda view: None,
         )
@@ -248,16 +248,18 @@ def watch_transfers(args: argparse.Namespace) -> int:
             why = f": {cell(view['why'])}" if view["why"] else ""
             if view["files_skipped"]:
                 why += f", {view['files_skipped']} skipped"
-            print(f"{view['id'][:SHORT_ID]} {view['state']}{why}")
+            print(f"{view['id'][:SHORT_ID_LENGTH]} {view['state']}{why}")
         if not views:
             print("no active transfers")
-    return 0 if all(map(is_complete, views)) else FAILED
+    return 0 if all(map(is_complete, views)) else EXIT_FAILED
 
 
 def change_transfers(args: argparse.Namespace) -> int:
     client = client_for(args)
     views = [
-        client.post(f"transfers/{_id(id)}/{args.action}", None, f"{args.action} transfer {id}")
+        client.post(
+            f"transfers/{_quote_id(id)}/{args.action}", None, f"{args.action} transfer {id}"
+        )
         for id in args.ids
     ]
     _print_changed(args, views)
@@ -266,7 +268,7 @@ def change_transfers(args: argparse.Namespace) -> int:
 
 def limit_transfer(args: argparse.Namespace) -> int:
     body = {"limit_bps": args.rate}
-    path = f"transfers/{_id(args.id)}/limit"
+    path = f"transfers/{_quote_id(args.id)}/limit"
     _print_changed(args, [client_for(args).post(path, body, f"limit transfer {args.id}")])
     return 0
 
@@ -276,11 +278,11 @@ def _print_changed(args: argparse.Namespace, views: Sequence[View]) -> None:
         print(as_json({"transfers": views}))
         return
     for view in views:
-        limit = f", limited to {size(view['limit_bps'])}/s" if view["limit_bps"] else ""
+        limit = f", limited to {format_size(view['limit_bps'])}/s" if view["limit_bps"] else ""
         print(f"{view['id']} {view['state']}{limit}")
 
 
-def _id(text: str) -> str:
+def _quote_id(text: str) -> str:
     """Percent-encode a transfer id as one URL path segment; the node validates it."""
     from urllib.parse import quote
 

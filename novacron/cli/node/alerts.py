@@ -9,7 +9,7 @@ from novacron.cli.client import client_for
 from novacron.cli.cluster_wide import add_cluster_option, missing_notes, read_cluster
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.times import ago
+from novacron.cli.times import format_relative
 
 
 def register(subparsers: Subparsers) -> None:
@@ -51,7 +51,7 @@ def register(subparsers: Subparsers) -> None:
         "Send the alert NovaCronTest to each configured webhook, mail recipient and Alertmanager.\nFails unless all of them accept it.",
         [("novacron alerts test", "after setting monitoring.alerts.webhook")],
     )
-    add_shared_options(actions, passed_on=False)
+    add_shared_options(actions, forwardable=False)
 
 
 def list_alerts(args: argparse.Namespace) -> int:
@@ -61,7 +61,10 @@ def list_alerts(args: argparse.Namespace) -> int:
         print(as_json(answer))
         return 0
     columns = ("alert", *(["node"] if merged else []), "state", "severity", "since", "summary")
-    shown = [one | {"alert": one["name"], "since": ago(one["since"])} for one in answer["alerts"]]
+    shown = [
+        one | {"alert": one["name"], "since": format_relative(one["since"])}
+        for one in answer["alerts"]
+    ]
     rows = [[one[column] for column in columns] for one in shown]
     none = "no alerts on the nodes that responded" if answer.get("missing_nodes") else "no alerts"
     print(table(columns, rows) if rows else none)

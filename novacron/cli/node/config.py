@@ -91,7 +91,7 @@ def _load(args: argparse.Namespace) -> LoadedConfiguration:
     return loaded
 
 
-def _in_force(loaded: LoadedConfiguration) -> dict[str, Any]:
+def _running_overrides(loaded: LoadedConfiguration) -> dict[str, Any]:
     """Return, by key, the running node's values that differ from those in *loaded*."""
     from novacron.config.explain import differing_values
 
@@ -107,7 +107,7 @@ def explain(args: argparse.Namespace) -> int:
     found = loaded.explain(args.key)
     path, key = find_key(args.key)
     other = {}
-    if key.name in (in_force := _in_force(loaded)):
+    if key.name in (in_force := _running_overrides(loaded)):
         value = in_force[key.name] if path == key.path else in_force[key.name].get(path[-1])
         other = {} if value == found.value else {"in_force": value}
     if args.json:
@@ -137,7 +137,7 @@ def _json(value: Any) -> str:
 
 def show(args: argparse.Namespace) -> int:
     loaded = _load(args)
-    for key, value in _in_force(loaded).items():
+    for key, value in _running_overrides(loaded).items():
         print(
             f"novacron: warning: the running node has {key} = {_json(value)}, not the value shown",
             file=sys.stderr,

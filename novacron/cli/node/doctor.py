@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from novacron import exits
-from novacron.cli.actions import add_asking_options, add_node_action
-from novacron.cli.client import CHANGE_DEADLINE, client_for
+from novacron.cli.actions import add_client_options, add_node_action
+from novacron.cli.client import WRITE_TIMEOUT_SECONDS, client_for
 from novacron.cli.output.tables import as_json, cell, terminal_width
-from novacron.cli.stored import Subparsers, duration
+from novacron.cli.stored import Subparsers, parse_duration
 from novacron.errors import NovaCronError
 from novacron.orchestration.doctor.findings import BY_SEVERITY, report
 
@@ -44,16 +44,16 @@ def register(subparsers: Subparsers) -> None:
     parser.add_argument("--strict", action="store_true", help="exit with 3 if there are warnings")
     parser.add_argument(
         "--timeout",
-        type=_timeout,
+        type=_parse_timeout,
         default=DEFAULT_TIMEOUT_SECONDS,
         metavar="DURATION",
         help="timeout for the checks, such as 90 or 2m (default: 30s)",
     )
-    add_asking_options(parser)
+    add_client_options(parser)
 
 
-def _timeout(given: str) -> float:
-    seconds = duration(given)
+def _parse_timeout(given: str) -> float:
+    seconds = parse_duration(given)
     if seconds > MAX_TIMEOUT_SECONDS:
         raise argparse.ArgumentTypeError("the maximum timeout is 10m")
     return seconds
@@ -67,29 +67,29 @@ def doctor(args: argparse.Namespace) -> int:
         client.get("version", "respond")
         client.node = forward_to
         request = {"timeout_seconds": args.timeout}
-        deadline = args.timeout + CHANGE_DEADLINE
-        answer = client.post("node/doctor", request, "run its checks", deadline=deadline)
+        deadline = args.timeout + WRITE_TIMEOUT_SECONDS
+        answer = client.post("node/doctor", request, "run its checks", timeout_seconds=deadline)
     except NovaCronError as error:
         from novacron.cli.node.doctor_offline import diagnose, is_local
 
         name = args.at_node or args.address or args.context
         answer = report(socket.gethostname() if is_local(args) else name, diagnose(args, error))
-    print(as_json(answer) if args.json else render(answer, terminal_width()))
+    print(as_json(answer) if args.json else format_findings(answer, terminal_width()))
     if answer["status"] == "failed":
         return exits.FAILED
     return exits.DEGRADED if args.strict and answer["status"] == "warning" else exits.OK
 
 
-def render(answer: Mapping[str, Any], width: int | None) -> str:
+def format_findings(answer: Mapping[str, Any], width: int | None) -> str:
     """Format doctor's findings, worst last. Commands are not wrapped, so they can be pasted."""
     findings = sorted(answer["findings"], key=lambda one: BY_SEVERITY.index(one["status"]))
     name_width = max(len(one["check"]) for one in findings)
     lines = []
     for one in findings:
         start = f"{_LABELS[one['status']]:<6}{cell(one['check']):<{name_width}}  "
-        lines += _wrapped(start, cell(one["summary"]), width)
+        lines += _wrap_lines(start, cell(one["summary"]), width)
         if one["remedy"]:
-            lines += _wrapped(f"{_INDENT}do: ", cell(one["remedy"]), width)
+            lines += _wrap_lines(f"{_INDENT}do: ", cell(one["remedy"]), width)
         lines += [f"{_INDENT}    {cell(command)}" for command in one["commands"]]
     counts = Counter(one["status"] for one in findings)
     warnings = f"{counts['warning']} warning{'' if counts['warning'] == 1 else 's'}"
@@ -99,7 +99,7 @@ def render(answer: Mapping[str, Any], width: int | None) -> str:
     return "\n".join([*lines, "", total])
 
 
-def _wrapped(start: str, sentence: str, width: int | None) -> list[str]:
+def _wrap_lines(start: str, sentence: str, width: int | None) -> list[str]:
     if width is None:
         return [start + sentence]
     return textwrap.wrap(

@@ -13,10 +13,10 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 from novacron import rights
-from novacron.cli.client import NodeLacksError
+from novacron.cli.client import ResourceMissingError
 from novacron.cli.context_file import LOCAL
 from novacron.cli.node.logs import LogFiles
-from novacron.cli.times import ago, instant
+from novacron.cli.times import format_relative, parse_timestamp
 from novacron.config.options import find_data_directory
 from novacron.data_directory import DataDirectory
 from novacron.errors import ConfigError, DeniedError, NovaCronError
@@ -30,14 +30,14 @@ from novacron.orchestration.doctor.findings import (
     skipped,
     warning,
 )
-from novacron.text import readable
+from novacron.text import format_size
 from novacron.units import MIB
 
 SERVICE_DATA = Path("/var/lib/novacron")
 """The data directory of the shipped unit."""
-COMMAND_SECONDS = 5.0
-LEAST_FREE_BYTES = 16 * MIB
-_NOT_THE_NODES = ("vm", "lost+found")
+COMMAND_TIMEOUT_SECONDS = 5.0
+MIN_FREE_BYTES = 16 * MIB
+_FOREIGN_ENTRIES = ("vm", "lost+found")
 """Entries of the data directory that other users own; QEMU's user owns files in ``vm``."""
 
 
@@ -48,18 +48,18 @@ def is_local(args: argparse.Namespace) -> bool:
 
 def diagnose(args: argparse.Namespace, error: NovaCronError) -> list[tuple[str, Finding]]:
     """Diagnose why calling the node failed with *error*; return (check, finding) pairs."""
-    node = _node(args, error)
+    node = _node_finding(args, error)
     if not is_local(args):
         return [("node", node)]
     data = DataDirectory(find_data_directory(args, os.environ))
     findings: dict[str, Finding | None] = {"node": node}
     # A node with a custom data directory is not the systemd service.
     is_service = data.root == SERVICE_DATA or not os.path.lexists(data.root)
-    service = _unit(NODE_UNIT) if is_service else None
+    service = _unit_properties(NODE_UNIT) if is_service else None
     if service is not None:
-        findings["service"] = judge_unit(NODE_UNIT, service)
-        if (launcher := _unit(LAUNCHER_UNIT)) is not None:
-            findings["launcher"] = judge_unit(LAUNCHER_UNIT, launcher)
+        findings["service"] = check_unit(NODE_UNIT, service)
+        if (launcher := _unit_properties(LAUNCHER_UNIT)) is not None:
+            findings["launcher"] = check_unit(LAUNCHER_UNIT, launcher)
         if node.code == "node.not_running":
             # The usual remedy, `novacron boot`, would start a second node beside the service.
             remedy = "see the finding about the service"
@@ -67,13 +67,13 @@ def diagnose(args: argparse.Namespace, error: NovaCronError) -> list[tuple[str, 
                 remedy = f"check the service's node: sudo novacron doctor --data-dir {SERVICE_DATA}"
             findings["node"] = node._replace(remedy=remedy)
     if not isinstance(error, ConfigError | DeniedError):
-        findings["last-error"] = _last_error(data, in_journal=service is not None)
+        findings["last-error"] = _last_error_finding(data, in_journal=service is not None)
     # Runs as the caller, to find what the node's user cannot access. It opens no file.
-    findings["data"] = _data_directory(data.root, service.get("User") if service else None)
+    findings["data"] = _check_data_directory(data.root, service.get("User") if service else None)
     return [(check, finding) for check, finding in findings.items() if finding is not None]
 
 
-def _node(args: argparse.Namespace, error: NovaCronError) -> Finding:
+def _node_finding(args: argparse.Namespace, error: NovaCronError) -> Finding:
     if isinstance(error, ConfigError):
         return failed(
             "node.configuration",
@@ -81,7 +81,7 @@ def _node(args: argparse.Namespace, error: NovaCronError) -> Finding:
             "correct the configuration",
             "novacron config check",
         )
-    if isinstance(error, NodeLacksError) and is_local(args):
+    if isinstance(error, ResourceMissingError) and is_local(args):
         return failed(
             "node.outdated",
             "the node runs an earlier release, which has no checks",
@@ -92,7 +92,7 @@ def _node(args: argparse.Namespace, error: NovaCronError) -> Finding:
     return from_error(f"node.{kind}", error, "read the node's log", "novacron logs")
 
 
-def _output(*argv: str) -> str:
+def _run_program(*argv: str) -> str:
     """Return a program's standard output, or "" if it is missing, times out or fails."""
     try:
         return subprocess.run(
@@ -100,22 +100,22 @@ def _output(*argv: str) -> str:
             capture_output=True,
             encoding="utf-8",
             errors="replace",
-            timeout=COMMAND_SECONDS,
+            timeout=COMMAND_TIMEOUT_SECONDS,
             check=True,
         ).stdout
     except (OSError, subprocess.SubprocessError):
         return ""
 
 
-def _unit(name: str) -> dict[str, str] | None:
+def _unit_properties(name: str) -> dict[str, str] | None:
     """Return a systemd unit's properties, or None if the unit or systemd is unavailable."""
-    wanted = "LoadState,ActiveState,SubState,Result,ExecMainStatus,User"
-    lines = _output("systemctl", "show", f"--property={wanted}", name).splitlines()
+    properties = "LoadState,ActiveState,SubState,Result,ExecMainStatus,User"
+    lines = _run_program("systemctl", "show", f"--property={properties}", name).splitlines()
     found = dict(line.partition("=")[::2] for line in lines)
     return None if found.get("LoadState", "not-found") == "not-found" else found
 
 
-def judge_unit(name: str, unit: Mapping[str, str]) -> Finding:
+def check_unit(name: str, unit: Mapping[str, str]) -> Finding:
     state, status = unit["ActiveState"], unit.get("ExecMainStatus", "0")
     journal = f"journalctl -u {name} -n 30"
     if state in ("active", "reloading"):
@@ -149,7 +149,7 @@ def judge_unit(name: str, unit: Mapping[str, str]) -> Finding:
     return warning("service.busy", f"{name} is {state}", "wait, and try again", journal)
 
 
-def _last_error(data: DataDirectory, *, in_journal: bool) -> Finding | None:
+def _last_error_finding(data: DataDirectory, *, in_journal: bool) -> Finding | None:
     """Report the last error of the node's latest run.
 
     An error before the log is opened, such as an invalid configuration, is only in the journal.
@@ -159,7 +159,7 @@ def _last_error(data: DataDirectory, *, in_journal: bool) -> Finding | None:
         command = f"journalctl -u {NODE_UNIT} -n 30"
         # Not -u, which adds systemd's own lines.
         match = f"_SYSTEMD_UNIT={NODE_UNIT}"
-        lines = _output("journalctl", match, "-b", "-q", "-n", "200", "-o", "cat").splitlines()
+        lines = _run_program("journalctl", match, "-b", "-q", "-n", "200", "-o", "cat").splitlines()
     if not lines:
         command = "novacron logs --level warning"
         with (
@@ -167,7 +167,7 @@ def _last_error(data: DataDirectory, *, in_journal: bool) -> Finding | None:
             contextlib.suppress(NovaCronError),
             LogFiles(data.log / "novacron.log") as files,
         ):
-            files.go_back(200, lambda record: True, None)
+            files.seek_tail(200, lambda record: True, None)
             lines = [line.decode(errors="replace") for line in files.lines()]
     message = last_error(lines)
     if not message:
@@ -196,17 +196,19 @@ def last_error(lines: list[str]) -> str:
             message = str(record.get("message"))
         else:
             continue
-        at = instant(record.get("time"))
-        return " ".join((message if at is None else f"{ago(at)}: {message}").split())
+        at = parse_timestamp(record.get("time"))
+        return " ".join((message if at is None else f"{format_relative(at)}: {message}").split())
     return " ".join(plain[-3:]).strip()
 
 
-def _data_directory(root: Path, service_user: str | None) -> Finding | None:
+def _check_data_directory(root: Path, service_user: str | None) -> Finding | None:
     path = shlex.quote(str(root))
     try:
         status = os.stat(root)
         uid = pwd.getpwnam(service_user).pw_uid if service_user else status.st_uid
-        foreign = next((one for one in _files(root) if _is_foreign(one, uid)), None)
+        foreign = next(
+            (one for one in _walk_two_levels(root) if _is_wrongly_root_owned(one, uid)), None
+        )
         space = os.statvfs(root)
     except (FileNotFoundError, NotADirectoryError):
         return None
@@ -228,25 +230,25 @@ def _data_directory(root: Path, service_user: str | None) -> Finding | None:
             f"chown -R --from=root {owner} {path}",
         )
     free_bytes = space.f_bavail * space.f_frsize
-    if free_bytes < LEAST_FREE_BYTES or (space.f_files and not space.f_favail):
+    if free_bytes < MIN_FREE_BYTES or (space.f_files and not space.f_favail):
         return failed(
             "data.full",
             f"the file system of {root} is full",
             "free up space; old logs and quarantine/ can be deleted, but never novacron.db-wal",
             f"df -h {path}; df -i {path}",
         )
-    return ok(f"{root} has the right owner, {readable(free_bytes)} free")
+    return ok(f"{root} has the right owner, {format_size(free_bytes)} free")
 
 
-def _is_foreign(path: Path, node_uid: int) -> bool:
+def _is_wrongly_root_owned(path: Path, node_uid: int) -> bool:
     return node_uid != 0 and path.lstat().st_uid == 0
 
 
-def _files(root: Path) -> Iterator[Path]:
+def _walk_two_levels(root: Path) -> Iterator[Path]:
     """Yield *root* and its first two levels, which hold everything a node needs to start."""
     yield root
     for entry in root.iterdir():
-        if entry.name not in _NOT_THE_NODES:
+        if entry.name not in _FOREIGN_ENTRIES:
             yield entry
             if entry.is_dir() and not entry.is_symlink():
                 yield from entry.iterdir()

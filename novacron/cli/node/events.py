@@ -11,17 +11,17 @@ from typing import Any
 from urllib.parse import urlencode
 
 from novacron import exits
-from novacron.cli.actions import add_asking_options, add_node_action
-from novacron.cli.cluster_wide import add_cluster_option, read_cluster, warn, warn_of_missing
-from novacron.cli.follower import POLL, Follower
+from novacron.cli.actions import add_client_options, add_node_action
+from novacron.cli.cluster_wide import add_cluster_option, read_cluster, warn, warn_missing_nodes
+from novacron.cli.follower import POLL_INTERVAL_SECONDS, RetryingClient
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import Subparsers
-from novacron.cli.times import clock, moment
+from novacron.cli.times import format_time, parse_time
 
-HOLD = 5
+LONG_POLL_SECONDS = 5
 _LINE = "{:<13}  {:<19}  {:<5}  {:<16}  {}"
 """Fixed column widths, because later rows are not known yet."""
-_HEADS = ("NUMBER", "TIME", "KIND", "NAME", "CHANGE")
+_HEADINGS = ("NUMBER", "TIME", "KIND", "NAME", "CHANGE")
 
 
 def register(subparsers: Subparsers) -> None:
@@ -57,7 +57,7 @@ def register(subparsers: Subparsers) -> None:
     add_cluster_option(scope, "events")
     parser.add_argument(
         "--since",
-        type=moment,
+        type=parse_time,
         default=0.0,
         metavar="TIME",
         help="only events since TIME: 08:12, 10m",
@@ -71,7 +71,7 @@ def register(subparsers: Subparsers) -> None:
         action="store_true",
         help="follow new events until Ctrl-C",
     )
-    add_asking_options(parser)
+    add_client_options(parser)
 
 
 def show_events(args: argparse.Namespace) -> int:
@@ -80,14 +80,14 @@ def show_events(args: argparse.Namespace) -> int:
     if args.all_nodes:
         return _show_cluster_events(args, filters)
     query = {"after": args.after} | {name: value for name, value in filters.items() if value}
-    follower = Follower(args, warn)
+    follower = RetryingClient(args, warn)
 
     def read() -> Any:
         return follower.client.get(f"events?{urlencode(query)}", "list the events")
 
-    answer = follower.first(read) if args.follow else read()
+    answer = follower.first_call(read) if args.follow else read()
     if not args.json:
-        print(_LINE.format(*_HEADS))
+        print(_LINE.format(*_HEADINGS))
     while True:
         if lost := answer["lost"] and query["after"]:
             warn(
@@ -95,47 +95,47 @@ def show_events(args: argparse.Namespace) -> int:
             )
         for event in answer["events"]:
             if event["time"] >= args.since:
-                print(json.dumps(event) if args.json else _line(event))
+                print(json.dumps(event) if args.json else _format_event(event))
         if not args.follow:
             return exits.FAILED if lost else exits.OK
         sys.stdout.flush()
-        time.sleep(POLL)
-        query |= {"after": answer["next"], "wait": HOLD}
-        answer = follower.patiently(read)
+        time.sleep(POLL_INTERVAL_SECONDS)
+        query |= {"after": answer["next"], "wait": LONG_POLL_SECONDS}
+        answer = follower.retry(read)
 
 
 def _show_cluster_events(args: argparse.Namespace, query: dict[str, Any]) -> int:
-    follower = Follower(args, warn)
+    follower = RetryingClient(args, warn)
 
     def read() -> Any:
         return read_cluster(follower.client, "events", query)
 
-    answer = follower.first(read) if args.follow else read()
+    answer = follower.first_call(read) if args.follow else read()
     if not args.json:
-        print(f"{'NODE':<16}  {_LINE.format(*_HEADS)}")
+        print(f"{'NODE':<16}  {_LINE.format(*_HEADINGS)}")
     missing: dict[str, str] = {}
     while True:
         before, missing = missing, {one["node_id"]: one["name"] for one in answer["missing_nodes"]}
         gone = [one for one in answer["missing_nodes"] if one["node_id"] not in before]
-        warn_of_missing({"missing_nodes": gone}, "events")
+        warn_missing_nodes({"missing_nodes": gone}, "events")
         for node_id in before.keys() - missing.keys():
             warn(f"{before[node_id]} is reachable again")
         for name in answer["lost"]:
             warn(f"events of {name} may be missing: the node restarted or dropped them")
         for event in answer["events"]:
             if event["time"] >= args.since:
-                line = f"{cell(event['node']):<16}  {_line(event)}"
+                line = f"{cell(event['node']):<16}  {_format_event(event)}"
                 print(json.dumps(event) if args.json else line)
         if not answer["more"]:
             if not args.follow:
                 return 0
             sys.stdout.flush()
-            time.sleep(POLL)
-        query.update(cursor=answer["cursor"], wait=HOLD if args.follow else 0)
-        answer = follower.patiently(read)
+            time.sleep(POLL_INTERVAL_SECONDS)
+        query.update(cursor=answer["cursor"], wait=LONG_POLL_SECONDS if args.follow else 0)
+        answer = follower.retry(read)
 
 
-def _line(event: Mapping[str, Any]) -> str:
+def _format_event(event: Mapping[str, Any]) -> str:
     data = {name: value for name, value in event["data"].items() if value != ""}
-    at = clock(event["time"], precise=True)
+    at = format_time(event["time"], precise=True)
     return _LINE.format(*map(cell, (event["number"], at, event["kind"], event["name"], data)))

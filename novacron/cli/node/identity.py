@@ -29,14 +29,14 @@ def register(subparsers: Subparsers) -> None:
         [("novacron identity new --data-dir /srv/copy", "for the clone in that directory")],
         {"0": "the node has a new id", "1": "the id was not changed; see the error message"},
     )
-    new.set_defaults(run=take_new_id)
+    new.set_defaults(run=assign_new_id)
 
 
-def take_new_id(args: argparse.Namespace) -> int:
-    from novacron.cluster.separation import separate
+def assign_new_id(args: argparse.Namespace) -> int:
+    from novacron.cluster.trust.separation import detach_clone
 
     node = StoredNode(args, change=True)
-    done = separate(node.directory, node.settings)
+    done = detach_clone(node.directory, node.settings)
     if args.json:
         print(as_json(done._asdict()))
         return 0

@@ -13,7 +13,7 @@ from typing import Any, BinaryIO
 
 from novacron.cli.actions import add_node_action
 from novacron.cli.stored import Subparsers
-from novacron.cli.times import clock, instant, moment
+from novacron.cli.times import format_time, parse_time, parse_timestamp
 from novacron.config.options import add_configuration_options, find_data_directory
 from novacron.data_directory import DataDirectory
 from novacron.errors import ApiError, DeniedError, NotFoundError
@@ -21,10 +21,12 @@ from novacron.errors import ApiError, DeniedError, NotFoundError
 DEFAULT_LINES = 100
 LEVELS = ("debug", "info", "warning", "error", "critical")
 
-_BLOCK = 64 * 1024
-_PAUSE = 0.25
+_BLOCK_BYTES = 64 * 1024
+_POLL_INTERVAL_SECONDS = 0.25
 
-_OWN = frozenset(("time", "level", "logger", "message", "boot_id", "node_id", "exception", "stack"))
+_STANDARD_FIELDS = frozenset(
+    ("time", "level", "logger", "message", "boot_id", "node_id", "exception", "stack")
+)
 """Fields not printed as key=value: they have their own column, or rarely change."""
 
 _CONTROLS = {code: f"\\u{code:04x}" for code in range(127, 160)}
@@ -67,13 +69,13 @@ def register(subparsers: Subparsers) -> None:
     parser.add_argument(
         "-n",
         "--lines",
-        type=_count,
+        type=_parse_line_count,
         metavar="N",
         help=f"number of lines to show, or `all` (default: {DEFAULT_LINES}; all with --since)",
     )
     parser.add_argument(
         "--since",
-        type=moment,
+        type=parse_time,
         metavar="TIME",
         help="only lines since TIME: 10m, 2h, 08:12, yesterday, 2026-01-31, or 2026-01-31T08:12Z",
     )
@@ -87,7 +89,7 @@ def register(subparsers: Subparsers) -> None:
     add_configuration_options(parser)
 
 
-def _count(text: str) -> int:
+def _parse_line_count(text: str) -> int:
     if text == "all":
         return sys.maxsize
     if not text.isdecimal():
@@ -97,24 +99,24 @@ def _count(text: str) -> int:
 
 def show_logs(args: argparse.Namespace) -> int:
     path = DataDirectory(find_data_directory(args, os.environ)).log / "novacron.log"
-    takes = _selection(args)
+    matches = _build_filter(args)
     lines = args.lines
     if lines is None:
         lines = sys.maxsize if args.since is not None else DEFAULT_LINES
     with LogFiles(path) as files:
-        files.go_back(lines, takes, args.since)
+        files.seek_tail(lines, matches, args.since)
         while True:
             for line in files.lines():
-                record = _record(line)
-                if takes(record):
-                    print(_stored(line) if args.json else readable(record))
+                record = _parse_record(line)
+                if matches(record):
+                    print(_raw_line(line) if args.json else format_record(record))
             if not args.follow:
                 return 0
             sys.stdout.flush()
-            time.sleep(_PAUSE)
+            time.sleep(_POLL_INTERVAL_SECONDS)
 
 
-def _record(line: bytes) -> dict[str, Any]:
+def _parse_record(line: bytes) -> dict[str, Any]:
     """Parse a JSON log line; wrap any other line in a record with only a message."""
     try:
         found = json.loads(line)
@@ -123,16 +125,16 @@ def _record(line: bytes) -> dict[str, Any]:
     return found if isinstance(found, dict) else {"message": line.decode("utf-8", "replace")}
 
 
-def _stored(line: bytes) -> str:
+def _raw_line(line: bytes) -> str:
     """Decode a log line, escaping control characters that JSON allows but terminals obey."""
     return line.decode("utf-8", "replace").translate(_CONTROLS)
 
 
-def _selection(args: argparse.Namespace) -> Callable[[dict[str, Any]], bool]:
+def _build_filter(args: argparse.Namespace) -> Callable[[dict[str, Any]], bool]:
     levels = frozenset(LEVELS[LEVELS.index(args.level) :])
     name = args.component and args.component.removeprefix("novacron.")
 
-    def takes(record: dict[str, Any]) -> bool:
+    def matches(record: dict[str, Any]) -> bool:
         if args.level != LEVELS[0] and record.get("level") not in levels:
             return False
         if name:
@@ -141,36 +143,38 @@ def _selection(args: argparse.Namespace) -> Callable[[dict[str, Any]], bool]:
                 return False
         if args.since is None:
             return True
-        at = instant(record.get("time"))
+        at = parse_timestamp(record.get("time"))
         return at is not None and at >= args.since
 
-    return takes
+    return matches
 
 
-def readable(record: dict[str, Any]) -> str:
+def format_record(record: dict[str, Any]) -> str:
     """Format a log record as ``TIME LEVEL component: message key=value``, plus any traceback."""
-    at = instant(record.get("time"))
+    at = parse_timestamp(record.get("time"))
     level = str(record.get("level", ""))
     fields = "".join(
-        f" {name}={_text(value)}" for name, value in record.items() if name not in _OWN
+        f" {name}={_format_value(value)}"
+        for name, value in record.items()
+        if name not in _STANDARD_FIELDS
     )
     logger = str(record.get("logger", "")).removeprefix("novacron.")
-    text = _shown(
-        f"{clock(at, precise=True) or '-':<19} {level:<8} {logger}: {record.get('message')}{fields}"
+    text = _escape_controls(
+        f"{format_time(at, precise=True) or '-':<19} {level:<8} {logger}: {record.get('message')}{fields}"
     )
     exception = record.get("exception")
     below = exception.get("traceback") if isinstance(exception, dict) else exception
     for part in (below, record.get("stack")):
         for row in str(part or "").splitlines():
-            text += f"\n    {_shown(row)}"
+            text += f"\n    {_escape_controls(row)}"
     return text
 
 
-def _text(value: Any) -> str:
+def _format_value(value: Any) -> str:
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
 
 
-def _shown(text: str) -> str:
+def _escape_controls(text: str) -> str:
     """Escape terminal control characters in *text*, which may come from another host."""
     if text.isprintable():
         return text
@@ -187,7 +191,7 @@ class LogFiles:
         """The files not yet fully read, oldest first."""
         self._partial = b""
         try:
-            self._files = self._opened(None)
+            self._files = self._open_newer(None)
         except OSError as exc:
             raise LogDeniedError(
                 f"cannot read the log {path}",
@@ -210,7 +214,7 @@ class LogFiles:
         for file in self._files:
             file.close()
 
-    def _opened(self, known: os.stat_result | None) -> list[BinaryIO]:
+    def _open_newer(self, known: os.stat_result | None) -> list[BinaryIO]:
         """Open the log files newer than *known* (all if None), oldest first."""
         found: list[BinaryIO] = []
         seen = set()
@@ -240,22 +244,22 @@ class LogFiles:
                 found.pop().close()
         return found[::-1]
 
-    def go_back(
-        self, lines: int, takes: Callable[[dict[str, Any]], bool], since: float | None
+    def seek_tail(
+        self, lines: int, matches: Callable[[dict[str, Any]], bool], since: float | None
     ) -> None:
         """Seek to the last *lines* matching records, but not before the time *since*."""
         for index in range(len(self._files) - 1, -1, -1):
             file = self._files[index]
-            for offset, line in _backwards(file):
-                record = _record(line)
-                at = instant(record.get("time")) if since is not None else None
+            for offset, line in _read_backwards(file):
+                record = _parse_record(line)
+                at = parse_timestamp(record.get("time")) if since is not None else None
                 if lines <= 0 or (since is not None and at is not None and at < since):
                     file.seek(offset + len(line) + 1)
                     for older in self._files[:index]:
                         older.close()
                     del self._files[:index]
                     return
-                lines -= takes(record)
+                lines -= matches(record)
             file.seek(0)
 
     def lines(self) -> Iterator[bytes]:
@@ -265,17 +269,17 @@ class LogFiles:
             if os.fstat(file.fileno()).st_size < file.tell():
                 file.seek(0)  # Truncated in place.
                 self._partial = b""
-            yield from self._rest_of(file)
+            yield from self._read_remaining(file)
             if len(self._files) == 1:
                 self._find_newer(file)
                 if len(self._files) == 1:
                     return  # Keep the newest file open for new lines.
                 # Lines written between the read above and the rotation.
-                yield from self._rest_of(file)
+                yield from self._read_remaining(file)
             self._files.pop(0).close()
             self._partial = b""
 
-    def _rest_of(self, file: BinaryIO) -> Iterator[bytes]:
+    def _read_remaining(self, file: BinaryIO) -> Iterator[bytes]:
         for line in file:
             if not line.endswith(b"\n"):
                 self._partial += line  # The rest is being written.
@@ -287,18 +291,18 @@ class LogFiles:
         here = os.fstat(file.fileno())
         try:
             if not os.path.samestat(os.stat(self._path), here):
-                self._files += self._opened(here)
+                self._files += self._open_newer(here)
         except OSError:
             return  # The log was moved, and nothing has been logged since.
 
 
-def _backwards(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
+def _read_backwards(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
     """Yield (offset, line) for the complete lines of *file*, last first, without newlines."""
     position = file.seek(0, os.SEEK_END)
     rest = b""
     ended = False
     while position:
-        size = min(_BLOCK, position)
+        size = min(_BLOCK_BYTES, position)
         position -= size
         file.seek(position)
         first, *others = (file.read(size) + rest).split(b"\n")

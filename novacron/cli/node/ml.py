@@ -13,14 +13,14 @@ from novacron.cli.actions import (
     add_node_action,
     add_shared_options,
     add_task_options,
-    part,
+    quote_segment,
 )
 from novacron.cli.admin.staging import Staging
 from novacron.cli.client import client_for
 from novacron.cli.dwcp.transfer_arguments import require_utf8
 from novacron.cli.output.tables import as_json, pairs, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import Task, Work
+from novacron.cli.task_progress import Task, TaskRunner
 
 
 def register(subparsers: Subparsers) -> None:
@@ -113,7 +113,7 @@ def list_models(args: argparse.Namespace) -> int:
         [
             model["name"],
             one["version"],
-            _state(model, one),
+            _version_state(model, one),
             one["card"].get("date"),
             str(one["card"].get("sha256", ""))[:12],
         ]
@@ -127,21 +127,21 @@ def list_models(args: argparse.Namespace) -> int:
     return 0
 
 
-def _state(model: Mapping[str, Any], one: Mapping[str, Any]) -> str:
+def _version_state(model: Mapping[str, Any], one: Mapping[str, Any]) -> str:
     if one["problem"]:
         return "corrupt"
     return str(model["state"]) if one["version"] == model["version"] else "inactive"
 
 
 def show(args: argparse.Namespace) -> int:
-    query = f"?version={part(args.which)}" if args.which else ""
-    model = client_for(args).get(f"models/{part(args.model)}{query}")
+    query = f"?version={quote_segment(args.which)}" if args.which else ""
+    model = client_for(args).get(f"models/{quote_segment(args.model)}{query}")
     if args.json:
         print(as_json(model))
         return 0
     used = [one for one in model["versions"] if one["version"] == model["version"]]
     one = (used or model["versions"])[0]
-    shown = {"model": model["name"], "version": one["version"], "state": _state(model, one)}
+    shown = {"model": model["name"], "version": one["version"], "state": _version_state(model, one)}
     if why := one["problem"] or model["why"]:
         shown["why"] = why
     shown |= one["card"]
@@ -152,18 +152,18 @@ def show(args: argparse.Namespace) -> int:
 
 
 def train(args: argparse.Namespace) -> int:
-    path = f"models/{part(args.model)}/train"
+    path = f"models/{quote_segment(args.model)}/train"
     detaching_option = "--no-wait" if args.no_wait else ""
-    with Staging(args, detaching_option=detaching_option) as staging, Work(args) as work:
-        copy = args.traces and staging.source(
+    with Staging(args, detaching_option=detaching_option) as staging, TaskRunner(args) as work:
+        copy = args.traces and staging.stage_source(
             args.traces, recursive=True, is_utf8=locales.is_utf8(args.traces)
         )
         traces = str(copy) if copy else args.traces and require_utf8(args.traces, "rename the file")
         body = {"seed": args.seed, "traces": traces, "promote": args.promote}
-        return work.carry_out([lambda client: client.post(path, body)], _trained)
+        return work.run([lambda client: client.post(path, body)], _format_training_result)
 
 
-def _trained(task: Task) -> str:
+def _format_training_result(task: Task) -> str:
     result = task["result"]
     name, version = result["model"], result["version"]
     verdict = "beats" if result["better"] else "does not beat"
@@ -179,15 +179,15 @@ def _trained(task: Task) -> str:
 
 
 def promote(args: argparse.Namespace) -> int:
-    return _swap(args, "promote", {"version": args.which})
+    return _switch_version(args, "promote", {"version": args.which})
 
 
 def rollback(args: argparse.Namespace) -> int:
-    return _swap(args, "rollback", {})
+    return _switch_version(args, "rollback", {})
 
 
-def _swap(args: argparse.Namespace, action: str, body: dict[str, Any]) -> int:
-    model = client_for(args).post(f"models/{part(args.model)}/{action}", body)
+def _switch_version(args: argparse.Namespace, action: str, body: dict[str, Any]) -> int:
+    model = client_for(args).post(f"models/{quote_segment(args.model)}/{action}", body)
     print(
         as_json(model) if args.json else f"version {model['version']} of {model['name']} is in use"
     )

@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Final
 
 from novacron import rights
-from novacron.cli import become_node
+from novacron.cli import exec_node
 from novacron.cli.actions import add_node_action
 from novacron.cli.client import NodeNotRunningError
 from novacron.cli.manual import Formatter
-from novacron.cli.output.tables import as_json, print_answer
-from novacron.cli.stored import Subparsers, duration
+from novacron.cli.output.tables import as_json, print_result
+from novacron.cli.stored import Subparsers, parse_duration
 from novacron.component import JsonObject
 from novacron.config.options import add_configuration_options, find_data_directory
 from novacron.data_directory import DataDirectory
@@ -29,12 +29,12 @@ from novacron.installation import start_command
 from novacron.node.process_state import read_process_state
 from novacron.system_calls import pidfd_open, pidfd_send_signal
 
-_QUIET = 2.0
+_QUIET_SECONDS = 2.0
 """How long a stop may take before a progress message is printed."""
 
-_RELOAD_DEADLINE = 30.0
+_RELOAD_TIMEOUT_SECONDS = 30.0
 
-_PAUSE = 0.05
+_POLL_INTERVAL_SECONDS = 0.05
 
 
 class ForeignNodeError(ApiError, DeniedError):
@@ -64,7 +64,7 @@ def register(subparsers: Subparsers) -> None:
         formatter_class=Formatter,
         add_help=False,
     )
-    booting.set_defaults(run=lambda args: become_node(args.options))
+    booting.set_defaults(run=lambda args: exec_node(args.options))
     booting.add_argument("options", nargs=argparse.REMAINDER, metavar="OPTION", help="node options")
     add = partial(
         add_node_action,
@@ -84,7 +84,7 @@ def register(subparsers: Subparsers) -> None:
     )
     stopping.add_argument(
         "--timeout",
-        type=duration,
+        type=parse_duration,
         metavar="TIME",
         help="maximum time to wait, e.g. 90s (default: no limit)",
     )
@@ -118,20 +118,20 @@ class NodeProcess:
         """Read the process's ``run/process.json``."""
         return read_process_state(self._data, self._boot_id)
 
-    def send(self, number: signal.Signals) -> None:
+    def send_signal(self, number: signal.Signals) -> None:
         """Send a signal to the process. Raises ForeignNodeError if not permitted."""
         try:
             pidfd_send_signal(self._descriptor, number)
         except ProcessLookupError:
             return  # The process has just exited.
         except PermissionError as exc:
-            raise _foreign(self._data, f"process {self.pid}") from exc
+            raise _foreign_node_error(self._data, f"process {self.pid}") from exc
 
-    def is_gone(self, timeout: float) -> bool:
+    def wait_exit(self, timeout_seconds: float) -> bool:
         """Wait up to *timeout_seconds* for the process to exit, and return whether it has."""
         poll = select.poll()
         poll.register(self._descriptor, select.POLLIN)
-        return bool(poll.poll(max(0.0, timeout) * 1000))
+        return bool(poll.poll(max(0.0, timeout_seconds) * 1000))
 
 
 def running_process(data: DataDirectory) -> NodeProcess | None:
@@ -145,7 +145,7 @@ def running_process(data: DataDirectory) -> NodeProcess | None:
     except (FileNotFoundError, NotADirectoryError):
         return None
     except PermissionError as exc:
-        raise _foreign(data, f"the data directory {data.root}") from exc
+        raise _foreign_node_error(data, f"the data directory {data.root}") from exc
     with file:
         inode = os.fstat(file.fileno()).st_ino
         try:
@@ -155,13 +155,13 @@ def running_process(data: DataDirectory) -> NodeProcess | None:
         except (ValueError, KeyError, TypeError, ProcessLookupError):
             return None
     # Check only after opening the pidfd, so that the pid cannot be reused in between.
-    if not _holds(pid, inode):
+    if not _holds_lock(pid, inode):
         os.close(descriptor)
         return None
     return NodeProcess(data, pid, boot_id, descriptor)
 
 
-def _holds(pid: int, inode: int) -> bool:
+def _holds_lock(pid: int, inode: int) -> bool:
     """Return whether process *pid* holds a lock on the file *inode*.
 
     Probing by taking the lock would disturb a booting node. The device is not compared: btrfs
@@ -174,20 +174,20 @@ def _holds(pid: int, inode: int) -> bool:
     return False
 
 
-def _foreign(data: DataDirectory, what: str) -> ForeignNodeError:
+def _foreign_node_error(data: DataDirectory, what: str) -> ForeignNodeError:
     try:
         owner = os.stat(data.root).st_uid
     except OSError:
         owner = 0
     return ForeignNodeError(
         f"cannot reach the node on {data.root}",
-        why=f"{what} belongs to {_name_of(owner)}, but this command runs as {rights.caller_name()}",
+        why=f"{what} belongs to {_user_name(owner)}, but this command runs as {rights.caller_name()}",
         remedy="run this with sudo",
         key="system.data_dir",
     )
 
 
-def _name_of(user: int) -> str:
+def _user_name(user: int) -> str:
     import pwd
 
     try:
@@ -200,26 +200,26 @@ def stop(args: argparse.Namespace) -> int:
     data = DataDirectory(find_data_directory(args, os.environ))
     node = running_process(data)
     if node is None:
-        return print_answer(
+        return print_result(
             args, {"stopped": False, "pid": None}, f"No node is running on {data.root}."
         )
     # A second SIGTERM forces the stop, which running this command twice must not do.
     if not node.state().get("stopping"):
-        node.send(signal.SIGTERM)
+        node.send_signal(signal.SIGTERM)
     began = time.monotonic()
     if args.force:
-        while not node.state().get("stopping") and not node.is_gone(_PAUSE):
-            if time.monotonic() - began > _QUIET:
+        while not node.state().get("stopping") and not node.wait_exit(_POLL_INTERVAL_SECONDS):
+            if time.monotonic() - began > _QUIET_SECONDS:
                 break  # A booting node reports nothing yet; two immediate signals would merge.
-        node.send(signal.SIGTERM)
+        node.send_signal(signal.SIGTERM)
     timeout = float("inf") if args.timeout is None else args.timeout
-    if not node.is_gone(min(timeout, _QUIET)):
+    if not node.wait_exit(min(timeout, _QUIET_SECONDS)):
         if not args.json:
             print(
                 f"Waiting for process {node.pid} to finish its work; see `novacron logs -f`.",
                 file=sys.stderr,
             )
-        while not node.is_gone(min(60.0, began + timeout - time.monotonic())):
+        while not node.wait_exit(min(60.0, began + timeout - time.monotonic())):
             if time.monotonic() >= began + timeout:
                 raise StillRunningError(
                     f"the node on {data.root} did not stop within {timeout:g} s",
@@ -227,7 +227,7 @@ def stop(args: argparse.Namespace) -> int:
                     remedy="run `novacron stop` to keep waiting, or `novacron stop --force` to abort that work",
                     key="boot.stop.drain",
                 )
-    return print_answer(
+    return print_result(
         args, {"stopped": True, "pid": node.pid}, f"The node on {data.root} has stopped."
     )
 
@@ -243,15 +243,15 @@ def reload(args: argparse.Namespace) -> int:
             key="system.data_dir",
         )
     before = node.state().get("reloads", 0)
-    node.send(signal.SIGHUP)
-    deadline = time.monotonic() + _RELOAD_DEADLINE
+    node.send_signal(signal.SIGHUP)
+    deadline = time.monotonic() + _RELOAD_TIMEOUT_SECONDS
     while (state := node.state()).get("reloads", 0) == before:
-        if node.is_gone(_PAUSE) or time.monotonic() > deadline:
+        if node.wait_exit(_POLL_INTERVAL_SECONDS) or time.monotonic() > deadline:
             raise NotReloadedError(
                 "the node did not report the result of the reload",
                 why="the node exited"
-                if node.is_gone(0)
-                else f"timed out after {_RELOAD_DEADLINE:g} s",
+                if node.wait_exit(0)
+                else f"timed out after {_RELOAD_TIMEOUT_SECONDS:g} s",
                 remedy="check the log: novacron logs",
             )
     outcome = state["reload"]
@@ -264,11 +264,11 @@ def reload(args: argparse.Namespace) -> int:
             remedy="correct the configuration (see `novacron config check`) and reload again",
         )
     else:
-        _tell(outcome)
+        _print_reload_result(outcome)
     return FAILED if outcome["problem"] or outcome["refused"] or outcome["failed"] else 0
 
 
-def _tell(outcome: JsonObject) -> None:
+def _print_reload_result(outcome: JsonObject) -> None:
     applied, refused, failed = outcome["applied"], outcome["refused"], outcome["failed"]
     if applied:
         print(f"Applied: {', '.join(applied)}.")

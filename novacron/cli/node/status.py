@@ -9,11 +9,11 @@ from functools import partial
 from typing import Any
 
 from novacron import __version__
-from novacron.cli.actions import add_asking_options, add_node_action
+from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.client import NodeNotRunningError, client_for
-from novacron.cli.output.progress import seconds
+from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.tables import as_json, cell, pairs, table
-from novacron.cli.times import ago, clock
+from novacron.cli.times import format_relative, format_time
 
 _FILES = {
     "DATA_DIR/run/node.json": "the running node's addresses",
@@ -21,11 +21,11 @@ _FILES = {
     "DATA_DIR/pki/ca.pem": "the trusted CA, unless --ca-file is given",
 }
 
-UNHEALTHY = 1
+EXIT_UNHEALTHY = 1
 
 
 def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    _add(
+    _add_command(
         subparsers,
         "status",
         status,
@@ -36,7 +36,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
             ("novacron status --json | jq .state", "for scripts"),
         ],
     )
-    _add(
+    _add_command(
         subparsers,
         "components",
         components,
@@ -44,7 +44,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         "Show each component's phase, class, state, health, start-up time and restorations (automatic restarts).",
         [("novacron components", "one line per component")],
     )
-    health_parser = _add(
+    health_parser = _add_command(
         subparsers,
         "health",
         health,
@@ -62,7 +62,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         default="shallow",
         help="check depth: up to 0.1, 1 or 5 seconds (default: %(default)s)",
     )
-    _add(
+    _add_command(
         subparsers,
         "environment",
         environment,
@@ -70,7 +70,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         "Show the facts that the node detected about its host and network.",
         [("novacron environment", "all facts; unknown where a probe timed out")],
     )
-    _add(
+    _add_command(
         subparsers,
         "peers",
         peers,
@@ -78,7 +78,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         "List the peers connected to this node: address, round-trip time, jitter and loss.",
         [("novacron peers", "one line per peer")],
     )
-    _add(
+    _add_command(
         subparsers,
         "version",
         version,
@@ -88,9 +88,9 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
     )
 
 
-def _add(*declaration: Any) -> argparse.ArgumentParser:
+def _add_command(*declaration: Any) -> argparse.ArgumentParser:
     parser = partial(add_node_action, files=_FILES)(*declaration)
-    add_asking_options(parser, passed_on=False)
+    add_client_options(parser, forwardable=False)
     return parser
 
 
@@ -98,18 +98,18 @@ def status(args: argparse.Namespace) -> int:
     answer = client_for(args).get("status")
     if args.watch:
         args.essence = {**answer, "uptime_seconds": None}
-    print(as_json(answer) if args.json else pairs(_readable_status(answer)))
+    print(as_json(answer) if args.json else pairs(_status_fields(answer)))
     return 0
 
 
-def _readable_status(answer: Mapping[str, Any]) -> dict[str, Any]:
+def _status_fields(answer: Mapping[str, Any]) -> dict[str, Any]:
     """Prepare the status for display: state first, readable times, no duplicates."""
     shown = {"state": answer.get("state")}
     for name, value in answer.items():
         if name == "started" and isinstance(value, int | float):
-            shown[name] = f"{clock(value)}, {ago(value)}"
+            shown[name] = f"{format_time(value)}, {format_relative(value)}"
         elif name == "ready_seconds" and isinstance(value, int | float):
-            shown["ready after"] = seconds(value)
+            shown["ready after"] = format_seconds(value)
         elif name != "uptime_seconds":
             shown[name.replace("_", " ")] = value
     return shown
@@ -127,8 +127,8 @@ def components(args: argparse.Namespace) -> int:
     print(
         table(
             _COMPONENT_COLUMNS,
-            [[_short(row.get(c)) for c in _COMPONENT_COLUMNS] for row in rows],
-            least=("restorations", "attempts", "start_seconds", "phase"),
+            [[_summarize_health(row.get(c)) for c in _COMPONENT_COLUMNS] for row in rows],
+            optional=("restorations", "attempts", "start_seconds", "phase"),
         )
     )
     for row in rows:
@@ -153,8 +153,8 @@ def health(args: argparse.Namespace) -> int:
     else:
         columns = ("name", "state", "message")
         shown = [[row.get(column) for column in columns] for row in rows]
-        print(table(columns, shown, prose=True))
-    return UNHEALTHY if unhealthy else 0
+        print(table(columns, shown, wrap_last=True))
+    return EXIT_UNHEALTHY if unhealthy else 0
 
 
 def environment(args: argparse.Namespace) -> int:
@@ -201,7 +201,7 @@ def items_of(answer: Any, name: str) -> list[Mapping[str, Any]]:
     return [row for row in answer if isinstance(row, Mapping)] if isinstance(answer, list) else []
 
 
-def _short(value: Any) -> Any:
+def _summarize_health(value: Any) -> Any:
     """Format a health object as its state and message; return other values unchanged."""
     if isinstance(value, Mapping):
         message = value.get("message")

@@ -12,26 +12,26 @@ from novacron.cli.actions import (
     add_node_action,
     add_quiet_option,
     add_shared_options,
-    part,
+    quote_segment,
 )
-from novacron.cli.client import NodeClient, NodeLacksError, client_for
-from novacron.cli.cluster_wide import missing_notes, warn_of_missing
+from novacron.cli.client import NodeClient, ResourceMissingError, client_for
+from novacron.cli.cluster_wide import missing_notes, warn_missing_nodes
 from novacron.cli.output.failure import print_error
-from novacron.cli.output.progress import seconds
+from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.tables import as_json, table
 from novacron.cli.stored import Subparsers
 from novacron.cli.task_progress import (
     ENDED,
-    FAILED,
-    SHORT_ID,
+    EXIT_FAILED,
+    SHORT_ID_LENGTH,
     Task,
-    Work,
-    failure,
+    TaskRunner,
+    format_progress,
     succeeded,
-    title,
-    words,
+    task_error,
+    task_title,
 )
-from novacron.cli.times import clock
+from novacron.cli.times import format_time
 from novacron.errors import ApiError
 
 
@@ -89,66 +89,72 @@ _COLUMNS = ("id", "task", "state", "created", "duration", "progress")
 
 
 def list_tasks(args: argparse.Namespace) -> int:
-    answer = _read(client_for(args), "all" if args.all else "active")
+    answer = _fetch_tasks(client_for(args), "all" if args.all else "active")
     if args.json:
         print(as_json(answer))
         return 0
     tasks, elsewhere = answer["tasks"], answer.get("elsewhere", [])
     if elsewhere:
         every = sorted([*tasks, *elsewhere], key=lambda task: -float(task["created_at"]))
-        rows = [[*_row(task)[:-1], task.get("node", "here"), _row(task)[-1]] for task in every]
+        rows = [
+            [*_task_row(task)[:-1], task.get("node", "here"), _task_row(task)[-1]] for task in every
+        ]
         columns = (*_COLUMNS[:-1], "node", _COLUMNS[-1])
-        print(table(columns, rows, least=("duration", "created"), prose=True))
+        print(table(columns, rows, optional=("duration", "created"), wrap_last=True))
     elif not tasks:
         print("no tasks" if args.all else "no active tasks; --all includes finished ones")
     else:
-        rows = [_row(task) for task in tasks]
-        print(table(_COLUMNS, rows, least=("duration", "created"), prose=True))
+        rows = [_task_row(task) for task in tasks]
+        print(table(_COLUMNS, rows, optional=("duration", "created"), wrap_last=True))
     for note in missing_notes(answer, "tasks"):
         print(note)
     return 0
 
 
-def _read(client: NodeClient, state: str) -> Any:
+def _fetch_tasks(client: NodeClient, state: str) -> Any:
     """Fetch the tasks of all nodes, or only of the node selected with ``--node``."""
     if not client.node:
-        with suppress(NodeLacksError):
+        with suppress(ResourceMissingError):
             return client.get(f"cluster/tasks?state={state}")
     return client.get(f"tasks?state={state}")
 
 
-def _row(task: Mapping[str, Any]) -> list[Any]:
+def _task_row(task: Mapping[str, Any]) -> list[Any]:
     started, finished = task["started_at"], task["finished_at"]
     error = task["error"] or {}
     why = ": ".join(text for text in (error.get("what"), error.get("why")) if text)
-    doing = None if task["state"] in ENDED else words(task).removeprefix(f"{title(task)}: ")
+    doing = (
+        None
+        if task["state"] in ENDED
+        else format_progress(task).removeprefix(f"{task_title(task)}: ")
+    )
     return [
-        task["id"][:SHORT_ID],
-        title(task),
+        task["id"][:SHORT_ID_LENGTH],
+        task_title(task),
         task["state"],
-        clock(task["created_at"]),
-        seconds(max(0.0, finished - started)) if started and finished else None,
+        format_time(task["created_at"]),
+        format_seconds(max(0.0, finished - started)) if started and finished else None,
         why or doing,
     ]
 
 
 def watch_tasks(args: argparse.Namespace) -> int:
     args.no_wait = False
-    with Work(args) as work:
+    with TaskRunner(args) as work:
         answer: Any = {}
         if args.ids:
-            tasks: list[Task] = work.follower.first(
-                lambda: [work.client.get(f"tasks/{_id(id)}", "") for id in args.ids]
+            tasks: list[Task] = work.follower.first_call(
+                lambda: [work.client.get(f"tasks/{_quote_id(id)}", "") for id in args.ids]
             )
         else:
-            answer = work.follower.first(lambda: _read(work.client, "active"))
-            warn_of_missing(answer, "tasks")
+            answer = work.follower.first_call(lambda: _fetch_tasks(work.client, "active"))
+            warn_missing_nodes(answer, "tasks")
             tasks = [*answer["tasks"], *answer.get("elsewhere", [])]
             if not tasks and not (args.json or args.quiet):
                 print("no active tasks")
-        tasks = [work.end_of(task) for task in tasks]
+        tasks = [work.wait_for(task) for task in tasks]
     status = _print_ended(args, tasks)
-    return FAILED if answer.get("missing_nodes") else status
+    return EXIT_FAILED if answer.get("missing_nodes") else status
 
 
 def cancel_tasks(args: argparse.Namespace) -> int:
@@ -156,15 +162,15 @@ def cancel_tasks(args: argparse.Namespace) -> int:
     tasks: list[Task] = []
     for id in args.ids:
         try:
-            tasks.append(client.post(f"tasks/{_id(id)}/cancel", None))
+            tasks.append(client.post(f"tasks/{_quote_id(id)}/cancel", None))
         except ApiError as error:
             print_error(error)
     if args.json:
         print(as_json({"tasks": tasks}))
     elif not args.quiet:
         for task in tasks:
-            print(f"{title(task)} is {task['state']}")
-    return 0 if len(tasks) == len(args.ids) else FAILED
+            print(f"{task_title(task)} is {task['state']}")
+    return 0 if len(tasks) == len(args.ids) else EXIT_FAILED
 
 
 def _print_ended(args: argparse.Namespace, tasks: list[Task]) -> int:
@@ -172,11 +178,11 @@ def _print_ended(args: argparse.Namespace, tasks: list[Task]) -> int:
         print(as_json({"tasks": tasks}))
     for task in tasks if not args.json else ():
         if task["state"] != "cancelled" and not succeeded(task):
-            print_error(failure(task))
+            print_error(task_error(task))
         elif not args.quiet:
-            print(f"{title(task)} is {task['state']}")
-    return 0 if all(map(succeeded, tasks)) else FAILED
+            print(f"{task_title(task)} is {task['state']}")
+    return 0 if all(map(succeeded, tasks)) else EXIT_FAILED
 
 
-def _id(text: str) -> str:
-    return part(text.lower())
+def _quote_id(text: str) -> str:
+    return quote_segment(text.lower())

@@ -8,7 +8,7 @@ from novacron.cli.manual import printable
 from novacron.errors import NovaCronError
 
 
-def error_block(error: NovaCronError) -> str:
+def format_error(error: NovaCronError) -> str:
     """Format an error with one line each for what failed, why, the remedy and the key."""
     from novacron.config.errors import ConfigInvalidError
 
@@ -22,4 +22,4 @@ def error_block(error: NovaCronError) -> str:
 
 
 def print_error(error: NovaCronError) -> None:
-    print(error_block(error), file=sys.stderr)
+    print(format_error(error), file=sys.stderr)

@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 View = Mapping[str, Any]
 
 ENDED = frozenset({"done", "failed", "cancelled"})
-SHORT_ID = 8
+SHORT_ID_LENGTH = 8
 MIN_RATIO = 1.05
 """A lower compression ratio is not shown."""
-_BAR_WIDTH = 24
-_FIGURES_WIDTH = 50
+_BAR_COLUMNS = 24
+_MAX_FIGURES_COLUMNS = 50
 
 
-def size(count: float) -> str:
+def format_size(count: float) -> str:
     """Format a byte count in binary units: ``1.5 GiB``."""
     value = float(count)
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
@@ -33,7 +33,7 @@ def size(count: float) -> str:
     return f"{value:.0f} {unit}" if unit == "B" or value >= 100 else f"{value:.1f} {unit}"
 
 
-def seconds(count: float) -> str:
+def format_seconds(count: float) -> str:
     """Format a duration: ``850 ms``, ``12 s``, ``3 min 20 s``, ``2 h 5 min``."""
     if count < 1:
         return f"{count * 1000:.0f} ms"
@@ -47,7 +47,7 @@ def seconds(count: float) -> str:
     return f"{whole // 3600} h {whole % 3600 // 60} min"
 
 
-def between(low: str, high: str) -> str:
+def format_range(low: str, high: str) -> str:
     """Join two formatted amounts into a range: ``8 to 11 s``, ``50 s to 1 min 5 s``."""
     number, _, unit = low.partition(" ")
     if low == high:
@@ -55,16 +55,16 @@ def between(low: str, high: str) -> str:
     return f"{number if unit == high.partition(' ')[2] and ' ' not in unit else low} to {high}"
 
 
-def span(low: float, high: float | None) -> str:
+def format_estimate(low: float, high: float | None) -> str:
     """Format a time estimate as a range of whole seconds; *high* is None if unknown."""
-    first = f"{int(low)} s" if low < 60 else seconds(low)
+    first = f"{int(low)} s" if low < 60 else format_seconds(low)
     if high is None:
         return f"{first} or more" if low >= 1 else "an unknown time"
-    last = f"{math.ceil(high)} s" if high < 59 else seconds(math.ceil(high))
-    return between(first, last) if low >= 1 else f"up to {last}"
+    last = f"{math.ceil(high)} s" if high < 59 else format_seconds(math.ceil(high))
+    return format_range(first, last) if low >= 1 else f"up to {last}"
 
 
-def fraction(view: View) -> float:
+def fraction_done(view: View) -> float:
     """Return a transfer's progress from 0.0 to 1.0; an empty one is 0.0 until it is done."""
     total, done = view["bytes_total"], view["bytes_done"]
     if view["state"] == "done":
@@ -72,31 +72,31 @@ def fraction(view: View) -> float:
     return min(1.0, done / total) if total else 0.0
 
 
-def figures(view: View) -> str:
+def format_figures(view: View) -> str:
     """Format a transfer's percentage, bytes, rate and ETA, shown beside its bar."""
     parts = [
-        f"{fraction(view):4.0%}",
-        f"{size(view['bytes_done'])} of {size(view['bytes_total'])}",
+        f"{fraction_done(view):4.0%}",
+        f"{format_size(view['bytes_done'])} of {format_size(view['bytes_total'])}",
     ]
     if view["state"] in ("moving", "finishing"):
-        parts.append(f"{size(view['rate_bps'])}/s")
+        parts.append(f"{format_size(view['rate_bps'])}/s")
         if view["eta_seconds"] is not None:
-            parts.append(f"{seconds(view['eta_seconds'])} left")
+            parts.append(f"{format_seconds(view['eta_seconds'])} left")
     return "  ".join(parts)
 
 
-def details(view: View) -> str:
+def format_details(view: View) -> str:
     """Format a transfer's state, streams, wire bytes and files, shown below its bar."""
     parts = [view["state"] + (f" ({cell(view['why'])})" if view["why"] else "")]
     if view["streams"]:
         streams = f"{view['streams']} {'stream' if view['streams'] == 1 else 'streams'}"
         crypt = "encrypted" if view["encrypted"] else "not encrypted"
         parts.append(f"{streams} ({cell(view['mover'])}, {crypt})")
-    parts.append(_wire(view))
+    parts.append(_format_wire_bytes(view))
     if view.get("floor_bps"):
-        parts.append(f"floor {size(view['floor_bps'])}/s")
+        parts.append(f"floor {format_size(view['floor_bps'])}/s")
     if view["limit_bps"]:
-        parts.append(f"limit {size(view['limit_bps'])}/s")
+        parts.append(f"limit {format_size(view['limit_bps'])}/s")
     if view["files_total"] > 1:
         parts.append(f"{view['files_done']} of {view['files_total']} files")
     if view["current"]:
@@ -104,22 +104,22 @@ def details(view: View) -> str:
     return ", ".join(parts)
 
 
-def _wire(view: View) -> str:
+def _format_wire_bytes(view: View) -> str:
     """Format the bytes sent over the network: ``12 MiB on the wire at 4.0 MiB/s (3.4:1)``."""
-    rate = f" at {size(view['wire_rate_bps'])}/s" if view["wire_rate_bps"] else ""
+    rate = f" at {format_size(view['wire_rate_bps'])}/s" if view["wire_rate_bps"] else ""
     found = view["coding"]["ratio"]
-    shown = f" ({ratio(found)})" if found is not None and found >= MIN_RATIO else ""
-    return f"{size(view['wire_bytes'])} on the wire{rate}{shown}"
+    shown = f" ({format_ratio(found)})" if found is not None and found >= MIN_RATIO else ""
+    return f"{format_size(view['wire_bytes'])} on the wire{rate}{shown}"
 
 
-def ratio(value: float) -> str:
+def format_ratio(value: float) -> str:
     """Format a compression ratio: ``3.4:1``, ``118:1``."""
     return f"{value:.0f}:1" if value >= 100 else f"{value:.1f}:1"
 
 
-def line(view: View) -> str:
+def format_line(view: View) -> str:
     """Format a transfer's progress on one line, for output that is not a terminal."""
-    return f"{view['id'][:SHORT_ID]}  {figures(view)}  {details(view)}"
+    return f"{view['id'][:SHORT_ID_LENGTH]}  {format_figures(view)}  {format_details(view)}"
 
 
 def is_complete(view: View) -> bool:
@@ -127,31 +127,34 @@ def is_complete(view: View) -> bool:
     return view["state"] == "done" and not view["files_skipped"]
 
 
-def verb(view: View) -> str:
+def direction_verb(view: View) -> str:
     return "sent" if view["role"] == "sender" else "received"
 
 
-def summary(view: View) -> str:
+def format_summary(view: View) -> str:
     """Format the final line of a completed transfer."""
     files = f"{view['files_done']} {'file' if view['files_done'] == 1 else 'files'}"
     start = view["started_at"] or view["created_at"]
     took = max(0.0, (view["finished_at"] or start) - start)
-    speed = f" ({size(view['bytes_done'] / took)}/s)" if took > 0 else ""
+    speed = f" ({format_size(view['bytes_done'] / took)}/s)" if took > 0 else ""
     kept = view["bytes_done"] - view["bytes_moved"] - view["bytes_zero"]
     notes = []
     if kept > 0:
-        notes += [f"{size(kept)} already present", f"{size(view['bytes_moved'])} moved"]
-    notes.append(_wire(view))
+        notes += [
+            f"{format_size(kept)} already present",
+            f"{format_size(view['bytes_moved'])} moved",
+        ]
+    notes.append(_format_wire_bytes(view))
     if view["bytes_zero"]:
-        notes.append(f"{size(view['bytes_zero'])} of holes")
+        notes.append(f"{format_size(view['bytes_zero'])} of holes")
     if view["bytes_resent"]:
-        notes.append(f"{size(view['bytes_resent'])} resent")
+        notes.append(f"{format_size(view['bytes_resent'])} resent")
     if view["files_skipped"]:
         notes.append(f"{view['files_skipped']} skipped")
-    return f"{verb(view)} {files}, {size(view['bytes_done'])} in {seconds(took)}{speed}; {', '.join(notes)}"
+    return f"{direction_verb(view)} {files}, {format_size(view['bytes_done'])} in {format_seconds(took)}{speed}; {', '.join(notes)}"
 
 
-class Bars:
+class ProgressBars:
     """Transfer progress bars on a terminal, each with a line of details, redrawn in place.
 
     Imports rich lazily. The cursor stays hidden until :meth:`close`.
@@ -180,7 +183,7 @@ class Bars:
             lines += self._rows(view)
         self._live.update(Group(*lines), refresh=True)
 
-    def say(self, text: str) -> None:
+    def notify(self, text: str) -> None:
         """Print *text* above the bars."""
         self._console.print(cell(text), markup=False, highlight=False)
 
@@ -193,25 +196,27 @@ class Bars:
         from rich.table import Table
         from rich.text import Text
 
-        room = self._console.width - _FIGURES_WIDTH - SHORT_ID - 4
-        bar = ProgressBar(total=1.0, completed=fraction(view), width=min(_BAR_WIDTH, max(4, room)))
+        room = self._console.width - _MAX_FIGURES_COLUMNS - SHORT_ID_LENGTH - 4
+        bar = ProgressBar(
+            total=1.0, completed=fraction_done(view), width=min(_BAR_COLUMNS, max(4, room))
+        )
         row = Table.grid(padding=(0, 1))
         row.add_row(
-            Text(view["id"][:SHORT_ID], no_wrap=True),
+            Text(view["id"][:SHORT_ID_LENGTH], no_wrap=True),
             bar,
-            Text(figures(view), no_wrap=True, overflow="ellipsis"),
+            Text(format_figures(view), no_wrap=True, overflow="ellipsis"),
         )
-        below = Text("  " + details(view), style="dim", no_wrap=True, overflow="ellipsis")
+        below = Text("  " + format_details(view), style="dim", no_wrap=True, overflow="ellipsis")
         return [row, below]
 
 
-class Lines:
+class ProgressLines:
     """Transfer progress as periodic plain lines, for output that is not a terminal."""
 
-    def __init__(self, stream: TextIO, interval: float) -> None:
+    def __init__(self, stream: TextIO, interval_seconds: float) -> None:
         """*interval_seconds* separates the lines about a transfer whose state is unchanged."""
         self._stream = stream
-        self._interval = interval
+        self._interval = interval_seconds
         self._last: dict[str, tuple[float, str]] = {}
 
     def show(self, views: Sequence[View]) -> None:
@@ -220,37 +225,37 @@ class Lines:
             then, state = self._last.get(view["id"], (-self._interval, ""))
             if view["state"] != state or now - then >= self._interval:
                 self._last[view["id"]] = (now, view["state"])
-                self.say(line(view))
+                self.notify(format_line(view))
 
-    def say(self, text: str) -> None:
+    def notify(self, text: str) -> None:
         print(text, file=self._stream, flush=True)
 
     def close(self) -> None:
         return
 
 
-class Silence:
+class NoProgress:
     """A progress display that shows nothing."""
 
     def show(self, views: Sequence[View]) -> None:
         return
 
-    def say(self, text: str) -> None:
+    def notify(self, text: str) -> None:
         return
 
     def close(self) -> None:
         return
 
 
-Screen = Bars | Lines | Silence
+Screen = ProgressBars | ProgressLines | NoProgress
 
-LINE_INTERVAL = 5.0
+LINE_INTERVAL_SECONDS = 5.0
 
 
 def open_screen(stream: TextIO, *, silent: bool = False) -> Screen:
     """Return a progress display: bars on a terminal, plain lines otherwise."""
     if silent:
-        return Silence()
+        return NoProgress()
     if stream.isatty() and os.environ.get("TERM", "") not in ("", "dumb"):
-        return Bars(stream)
-    return Lines(stream, LINE_INTERVAL)
+        return ProgressBars(stream)
+    return ProgressLines(stream, LINE_INTERVAL_SECONDS)

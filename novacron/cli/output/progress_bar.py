@@ -7,17 +7,17 @@ import sys
 import time
 from typing import TYPE_CHECKING, Self
 
-from novacron.cli.output.progress import LINE_INTERVAL
+from novacron.cli.output.progress import LINE_INTERVAL_SECONDS
 from novacron.cli.output.tables import cell
 
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
 
-REDRAW = 0.1
+REDRAW_INTERVAL_SECONDS = 0.1
 """Limits redrawing, since some callers report every few hundred rows."""
 
 
-class Advance:
+class ProgressDisplay:
     """A context manager that shows one operation's progress on standard error.
 
     Args:
@@ -39,7 +39,7 @@ class Advance:
         if self._draws:
             if self._bar is None:
                 self._bar = _open_bar()
-            elif now - self._last < REDRAW and done < total:
+            elif now - self._last < REDRAW_INTERVAL_SECONDS and done < total:
                 return
             self._last = now
             if self._task is None:
@@ -47,11 +47,11 @@ class Advance:
             self._bar.update(
                 self._task, completed=done, total=total or None, description=cell(text)
             )
-        elif self._lines and now - self._last >= LINE_INTERVAL:
+        elif self._lines and now - self._last >= LINE_INTERVAL_SECONDS:
             self._last = now
             print(cell(text), file=sys.stderr, flush=True)
 
-    def say(self, text: str) -> None:
+    def notify(self, text: str) -> None:
         """Print a permanent message above the progress bar."""
         if self._bar is not None:
             self._bar.console.print(cell(text), markup=False, highlight=False)

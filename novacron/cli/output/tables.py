@@ -10,7 +10,7 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from novacron.cli.times import clock, instant
+from novacron.cli.times import format_time, parse_timestamp
 from novacron.locales import is_printable
 
 
@@ -35,8 +35,8 @@ def table(
     columns: Sequence[str],
     rows: Sequence[Sequence[Any]],
     *,
-    least: Sequence[str] = (),
-    prose: bool = False,
+    optional: Sequence[str] = (),
+    wrap_last: bool = False,
 ) -> str:
     """Format *rows* as a table with the headings *columns*.
 
@@ -45,22 +45,22 @@ def table(
     """
     shown = [[column.upper().replace("_", " ") for column in columns]]
     shown += [
-        [cell(_readable(column, value)) for column, value in zip(columns, row, strict=True)]
+        [cell(_localize_time(column, value)) for column, value in zip(columns, row, strict=True)]
         for row in rows
     ]
     widths = [max(len(row[index]) for row in shown) for index in range(len(columns))]
     room = terminal_width()
     if room is not None:
-        widths = _fitted(columns, widths, room, least)
+        widths = _fit_widths(columns, widths, room, optional)
     lines = []
     for row in shown:
         kept = [(text, width) for text, width in zip(row, widths, strict=True) if width]
         below: list[str] = []
-        if prose and len(kept[-1][0]) > kept[-1][1]:
+        if wrap_last and len(kept[-1][0]) > kept[-1][1]:
             text, width = kept[-1]
             first, *below = textwrap.wrap(text, width)
             kept[-1] = first, width
-        lines.append("  ".join(_shortened(text, width).ljust(width) for text, width in kept))
+        lines.append("  ".join(_truncate(text, width).ljust(width) for text, width in kept))
         start = sum(width + 2 for _, width in kept[:-1])
         lines += [" " * start + text for text in below]
     return "\n".join(line.rstrip() for line in lines)
@@ -71,26 +71,29 @@ def terminal_width() -> int | None:
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else None
 
 
-_ENOUGH = 20
+_READABLE_CELL_CHARS = 20
 """Optional columns are dropped before cells get narrower than this."""
 
-_LEAST = 8
+_MIN_CELL_CHARS = 8
 
 
-def _fitted(
-    columns: Sequence[str], widths: Sequence[int], room: int, least: Sequence[str]
+def _fit_widths(
+    columns: Sequence[str], widths: Sequence[int], room: int, optional: Sequence[str]
 ) -> list[int]:
     """Shrink the column *widths* to fit *room*; a dropped column gets 0."""
     found = list(widths)
-    going = [columns.index(name) for name in least]
-    going += [index for index in range(len(columns) - 1, 0, -1) if index not in going]
+    drop_order = [columns.index(name) for name in optional]
+    drop_order += [index for index in range(len(columns) - 1, 0, -1) if index not in drop_order]
 
     def excess() -> int:
         kept = [width for width in found if width]
         return sum(kept) + 2 * (len(kept) - 1) - room
 
     # The first column identifies the row, so it is truncated last.
-    for enough, leaving in ((_ENOUGH, going[: len(least)]), (_LEAST, going[len(least) :])):
+    for enough, leaving in (
+        (_READABLE_CELL_CHARS, drop_order[: len(optional)]),
+        (_MIN_CELL_CHARS, drop_order[len(optional) :]),
+    ):
         for index in (None, *leaving):
             if index is not None:
                 found[index] = 0
@@ -103,14 +106,14 @@ def _fitted(
     return found
 
 
-def _shortened(text: str, width: int) -> str:
+def _truncate(text: str, width: int) -> str:
     if len(text) <= width:
         return text
     # The end of a path is more informative than its start.
     return f"…{text[1 - width :]}" if text[0] == "/" and width > 1 else f"{text[: width - 1]}…"
 
 
-_TIMES = frozenset(
+_TIME_FIELDS = frozenset(
     (
         "backup",
         "created",
@@ -126,12 +129,12 @@ _TIMES = frozenset(
 )
 
 
-def _readable(name: str, value: Any) -> Any:
+def _localize_time(name: str, value: Any) -> Any:
     """Format *value* in local time if *name* is a time field; otherwise return it unchanged."""
-    if name not in _TIMES and not name.endswith("_at"):
+    if name not in _TIME_FIELDS and not name.endswith("_at"):
         return value
-    at = value if isinstance(value, float) else instant(value)
-    return value if at is None else clock(at, precise=name == "time")
+    at = value if isinstance(value, float) else parse_timestamp(value)
+    return value if at is None else format_time(at, precise=name == "time")
 
 
 def pairs(values: Mapping[str, Any], indent: int = 0) -> str:
@@ -153,8 +156,11 @@ def pairs(values: Mapping[str, Any], indent: int = 0) -> str:
                 lines.append(f"{pad}  - {first.strip()}" + (f"\n{rest}" if rest else ""))
         else:
             start = f"{pad}{name + ':':<{width + 1}} "
-            text = cell(_readable(name, value))
-            if room is not None and len(start) + len(text) > room >= len(start) + _ENOUGH:
+            text = cell(_localize_time(name, value))
+            if (
+                room is not None
+                and len(start) + len(text) > room >= len(start) + _READABLE_CELL_CHARS
+            ):
                 text = f"\n{' ' * len(start)}".join(
                     textwrap.wrap(
                         text, room - len(start), break_long_words=False, break_on_hyphens=False
@@ -170,7 +176,7 @@ def as_json(value: Any) -> str:
     return text.encode(errors="backslashreplace").decode()
 
 
-def print_answer(args: argparse.Namespace, answer: Any, text: str) -> int:
+def print_result(args: argparse.Namespace, answer: Any, text: str) -> int:
     """Print *answer* with ``--json``, nothing with ``--quiet``, else *text*; return 0."""
     if args.json:
         print(as_json(answer))

@@ -84,8 +84,10 @@ def check_action(args: argparse.Namespace) -> int:
             why="no rule covers the action, so it is always denied",
             remedy="list the actions with `novacron access list`",
         )
-    principal = Principal("role", args.role, Role(args.role)) if args.role else _of_token(args)
-    concerned = None if args.resource is None else [_resource(text) for text in args.resource]
+    principal = (
+        Principal("role", args.role, Role(args.role)) if args.role else _token_principal(args)
+    )
+    concerned = None if args.resource is None else [_parse_resource(text) for text in args.resource]
     decision = decide(principal, args.name, concerned)
     if args.json:
         print(as_json({**decision._asdict(), "resources": list(principal.resources)}))
@@ -96,7 +98,7 @@ def check_action(args: argparse.Namespace) -> int:
     return 0 if decision.allowed else 1
 
 
-def _of_token(args: argparse.Namespace) -> Principal:
+def _token_principal(args: argparse.Namespace) -> Principal:
     found = StoredNode(args, change=False).tokens().find(args.token)
     if found is None:
         raise ArgumentError(
@@ -113,7 +115,7 @@ def _of_token(args: argparse.Namespace) -> Principal:
     return Principal("token", args.token, found.role, found.resources)
 
 
-def _resource(text: str) -> str:
+def _parse_resource(text: str) -> str:
     kind, colon, name = text.partition(":")
     if not colon or kind not in resources.KINDS or not name:
         raise ArgumentError(

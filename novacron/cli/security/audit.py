@@ -14,8 +14,8 @@ from typing import Any
 
 from novacron import rights
 from novacron.cli.client import add_address_options
-from novacron.cli.cluster_wide import read_cluster, warn, warn_of_missing
-from novacron.cli.follower import Follower
+from novacron.cli.cluster_wide import read_cluster, warn, warn_missing_nodes
+from novacron.cli.follower import RetryingClient
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.tables import as_json, table
 from novacron.cli.parser import version as release
@@ -25,17 +25,17 @@ from novacron.cli.stored import (
     StoredNode,
     Subparsers,
     add_action,
-    duration,
     new_file,
+    parse_duration,
     report,
 )
 from novacron.security.audit.export import FORMATS, Selection, header, render
 from novacron.security.audit.files import audit_files
-from novacron.security.audit.pages import search_words
+from novacron.security.audit.pages import encode_search_terms
 from novacron.security.audit.record import COLUMNS
 from novacron.security.storage import disk_errors
 
-PAGE_RECORDS = 500
+MAX_PAGE_RECORDS = 500
 
 
 def register(subparsers: Subparsers) -> None:
@@ -76,7 +76,7 @@ def register(subparsers: Subparsers) -> None:
         ],
         {"0": "all records are intact", "1": "problems were found and listed"},
     )
-    _add_after(verify)
+    _add_after_option(verify)
     verify.add_argument(
         "--path",
         metavar="PATH",
@@ -107,7 +107,7 @@ def register(subparsers: Subparsers) -> None:
     show.add_argument(
         "--last", type=int, default=20, metavar="N", help="number of records (default: %(default)s)"
     )
-    _add_selection(show)
+    _add_filter_options(show)
     show.add_argument(
         "--search", default="", metavar="WORDS", help="only records that contain all these words"
     )
@@ -138,8 +138,8 @@ def register(subparsers: Subparsers) -> None:
         ],
         {"0": "all records were exported", "1": "corrupt lines were skipped and counted"},
     )
-    _add_after(export)
-    _add_selection(export)
+    _add_after_option(export)
+    _add_filter_options(export)
     export.add_argument(
         "--format", choices=FORMATS, default="jsonl", help="output format (default: %(default)s)"
     )
@@ -147,7 +147,7 @@ def register(subparsers: Subparsers) -> None:
     export.set_defaults(run=export_log)
 
 
-def _add_selection(parser: argparse.ArgumentParser) -> None:
+def _add_filter_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--action", dest="only", metavar="PREFIX", help="filter by action prefix")
     parser.add_argument("--actor", metavar="PREFIX", help="filter by actor prefix")
     parser.add_argument(
@@ -155,14 +155,14 @@ def _add_selection(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--since",
-        type=moment,
+        type=parse_time,
         metavar="TIME",
         help="start time: 2026-01-31, 2026-01-31T12:00:00Z, or 24h for the last day",
     )
-    parser.add_argument("--until", type=moment, metavar="TIME", help="end time (exclusive)")
+    parser.add_argument("--until", type=parse_time, metavar="TIME", help="end time (exclusive)")
 
 
-def _add_after(parser: argparse.ArgumentParser) -> None:
+def _add_after_option(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--after",
         type=int,
@@ -179,7 +179,7 @@ def verify_log(args: argparse.Namespace) -> int:
     node: StoredNode | None = None
     if args.path:
         directory, head = Path(args.path), None
-        with rights.reading(directory):
+        with rights.as_reader(directory):
             is_log = directory.is_file() or bool(audit_files(directory))
         if not is_log:
             raise ArgumentError(
@@ -192,22 +192,22 @@ def verify_log(args: argparse.Namespace) -> int:
         directory = node.directory.audit
         head = AuditHead(node.directory.secrets / "audit.head")
     # Read the anchors first, so that every anchored record is already in the log.
-    anchors = audit_anchors.chosen_anchors(args, node)
-    with rights.reading(directory):
+    anchors = audit_anchors.load_anchors(args, node)
+    with rights.as_reader(directory):
         found = verify(directory, head, after=args.after, filtered=args.filtered, anchors=anchors)
     if args.json:
         print(as_json(found.document()))
     else:
         for problem in found.problems:
             print(problem)
-        verdict = "No tampering found." if found.ok else audit_anchors.complaint(found)
+        verdict = "No tampering found." if found.ok else audit_anchors.failure_summary(found)
         span = f" {found.first_seq} to {found.last_seq}" if found.records else ""
         print(f"{found.records} records{span} in {found.files} files. {verdict}")
         if found.pruned_through:
             print(
                 f"Records 1 to {found.pruned_through} were pruned by age, as recorded in the log; verified from record {found.first_seq}."
             )
-        if anchored := audit_anchors.verdict(found):
+        if anchored := audit_anchors.anchor_summary(found):
             print(anchored)
         if found.last_hash:
             print(f"Hash of record {found.last_seq}: {found.last_hash}")
@@ -217,15 +217,15 @@ def verify_log(args: argparse.Namespace) -> int:
 def show_log(args: argparse.Namespace) -> int:
     columns: tuple[str, ...] = ("seq", "time", "action", "actor", "target", "outcome", "source")
     if args.cluster:
-        answer, columns = _newest_of_cluster(args), ("node", *columns)
+        answer, columns = _latest_cluster_records(args), ("node", *columns)
     else:
-        answer = {"records": _newest_here(args)}
+        answer = {"records": _latest_local_records(args)}
     shown = [{**record, "actor": _actor_and_user(record)} for record in answer["records"]]
     rows = [[record.get(column) for column in columns] for record in shown]
-    return report(args, answer, table(columns, rows, least=("source",)))
+    return report(args, answer, table(columns, rows, optional=("source",)))
 
 
-def _newest_here(args: argparse.Namespace) -> list[dict[str, Any]]:
+def _latest_local_records(args: argparse.Namespace) -> list[dict[str, Any]]:
     if args.at_node or args.address:
         raise ArgumentError(
             "cannot show the audit log of another node",
@@ -233,25 +233,25 @@ def _newest_here(args: argparse.Namespace) -> list[dict[str, Any]]:
             remedy="add --cluster",
         )
     node = StoredNode(args, change=False)
-    selection, words = _selection(args), search_words(args.search.split())
+    selection, words = _build_selection(args), encode_search_terms(args.search.split())
     newest: deque[dict[str, Any]] = deque(maxlen=max(1, args.last))
-    for line in _lines(node.directory.audit):
-        record = _record(line) if all(word in line.lower() for word in words) else None
-        if record is not None and selection.takes(record):
+    for line in _read_lines(node.directory.audit):
+        record = _parse_record(line) if all(word in line.lower() for word in words) else None
+        if record is not None and selection.matches(record):
             newest.append(record)
     return list(newest)
 
 
-def _newest_of_cluster(args: argparse.Namespace) -> dict[str, Any]:
-    follower, wanted = Follower(args, warn), max(1, args.last)
-    query = {**_selection(args)._asdict(), "search": args.search}
+def _latest_cluster_records(args: argparse.Namespace) -> dict[str, Any]:
+    follower, count = RetryingClient(args, warn), max(1, args.last)
+    query = {**_build_selection(args)._asdict(), "search": args.search}
     del query["after"]
     records: list[dict[str, Any]] = []
     missing: dict[str, Any] = {}
     damaged: set[str] = set()
 
     def next_page() -> Any:
-        limit = min(PAGE_RECORDS, wanted - len(records))
+        limit = min(MAX_PAGE_RECORDS, count - len(records))
         return read_cluster(follower.client, "audit", {**query, "limit": limit})
 
     page = next_page()
@@ -259,12 +259,12 @@ def _newest_of_cluster(args: argparse.Namespace) -> dict[str, Any]:
         records += page["records"]
         missing |= {node["node_id"]: node for node in page["missing_nodes"]}
         damaged.update(page["damaged"])
-        if not page["more"] or len(records) >= wanted:
+        if not page["more"] or len(records) >= count:
             break
         query["cursor"] = page["cursor"]
-        page = follower.patiently(next_page)
+        page = follower.retry(next_page)
     answer = {"records": records[::-1], "missing_nodes": list(missing.values())}
-    warn_of_missing(answer, "audit records")
+    warn_missing_nodes(answer, "audit records")
     for name in sorted(damaged):
         warn(f"skipped corrupt records of {name}; run `novacron audit verify` on that node")
     return answer
@@ -281,41 +281,41 @@ def export_log(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=False)
     if args.output:
         with new_file(args.output) as file:
-            count, damaged = _copy(node.directory.audit, args, file.write)
+            count, damaged = _write_records(node.directory.audit, args, file.write)
         document = {"records": count, "damaged": damaged, "file": args.output}
         report(args, document, f"Exported {count} records to {args.output}.")
     else:
-        count, damaged = _copy(node.directory.audit, args, sys.stdout.buffer.write)
+        count, damaged = _write_records(node.directory.audit, args, sys.stdout.buffer.write)
         sys.stdout.buffer.flush()
     if damaged:
         print(f"Skipped {damaged} corrupt lines; see `novacron audit verify`.", file=sys.stderr)
     return 1 if damaged else 0
 
 
-def _copy(
+def _write_records(
     directory: Path, args: argparse.Namespace, write: Callable[[bytes], object]
 ) -> tuple[int, int]:
     """Write the selected records; return the counts of written and skipped corrupt lines."""
-    selection, version = _selection(args), release()
+    selection, version = _build_selection(args), release()
     # A full export keeps corrupt lines, so that verifying it finds them.
-    faithful = args.format == "jsonl" and selection.is_everything
+    faithful = args.format == "jsonl" and selection.is_unfiltered
     count = damaged = 0
     write(header(args.format).encode())
-    for line in _lines(directory):
-        record = _record(line)
+    for line in _read_lines(directory):
+        record = _parse_record(line)
         if record is None:
             if faithful:
                 write(line + b"\n")
                 count += 1
             else:
                 damaged += 1
-        elif selection.takes(record):
+        elif selection.matches(record):
             write(render(record, line, args.format, version).encode("utf-8", "backslashreplace"))
             count += 1
     return count, damaged
 
 
-def _record(line: bytes) -> dict[str, Any] | None:
+def _parse_record(line: bytes) -> dict[str, Any] | None:
     """Parse an audit record without verifying it; return None if *line* is malformed."""
     try:
         record = json.loads(line)
@@ -326,7 +326,7 @@ def _record(line: bytes) -> dict[str, Any] | None:
     return record if isinstance(record["seq"], int) else None
 
 
-def _selection(args: argparse.Namespace) -> Selection:
+def _build_selection(args: argparse.Namespace) -> Selection:
     return Selection(
         after=getattr(args, "after", 0),
         since=args.since,
@@ -337,10 +337,10 @@ def _selection(args: argparse.Namespace) -> Selection:
     )
 
 
-def moment(text: str) -> float:
+def parse_time(text: str) -> float:
     """Parse a date, a time or a duration before now into seconds since the epoch."""
     if text[-1:] in "smhd" and text[:-1].replace(".", "", 1).isdecimal():
-        return time.time() - duration(text)
+        return time.time() - parse_duration(text)
     try:
         found = datetime.fromisoformat(text)
     except ValueError:
@@ -350,7 +350,7 @@ def moment(text: str) -> float:
     return (found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp()
 
 
-def _lines(directory: Path) -> Iterator[bytes]:
+def _read_lines(directory: Path) -> Iterator[bytes]:
     for path in audit_files(directory):
         with disk_errors("read", path), path.open("rb") as file:
             yield from (line[:-1] for line in file if line.endswith(b"\n"))

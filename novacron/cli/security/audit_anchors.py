@@ -24,7 +24,7 @@ class NotAnchoredError(SecurityError, NotFoundError):
     code = "cli.not_anchored"
 
 
-SHOWN = 50
+MAX_TABLE_ROWS = 50
 
 
 def register(actions: Subparsers) -> None:
@@ -68,15 +68,19 @@ def add_verify_options(verify: argparse.ArgumentParser) -> None:
 
 
 def list_anchors(args: argparse.Namespace) -> int:
-    answer = _ask(args, args.node)
+    answer = _fetch_anchors(args, args.node)
     if args.json:
         print(as_json(answer))
         return 0
     entries = answer["anchors"]
     columns = ("node_id", "seq", "recorded", "hash")
-    print(table(columns, [[entry[column] for column in columns] for entry in entries[:SHOWN]]))
-    if len(entries) > SHOWN:
-        print(f"{len(entries) - SHOWN} older anchors not shown; use --json to list all.")
+    print(
+        table(
+            columns, [[entry[column] for column in columns] for entry in entries[:MAX_TABLE_ROWS]]
+        )
+    )
+    if len(entries) > MAX_TABLE_ROWS:
+        print(f"{len(entries) - MAX_TABLE_ROWS} older anchors not shown; use --json to list all.")
     if not answer["append_only"]:
         print(
             "The database allows nodes to modify and delete anchors; see docs/guide/audit.md for the privileges that prevent this."
@@ -84,7 +88,7 @@ def list_anchors(args: argparse.Namespace) -> int:
     return 0
 
 
-def _ask(args: argparse.Namespace, node_id: str) -> Any:
+def _fetch_anchors(args: argparse.Namespace, node_id: str) -> Any:
     answer = client_for(args).get(f"audit/anchors?node_id={quote(node_id, safe='')}")
     if not answer["shared"]:
         raise NotAnchoredError(
@@ -96,9 +100,7 @@ def _ask(args: argparse.Namespace, node_id: str) -> Any:
     return answer
 
 
-def chosen_anchors(
-    args: argparse.Namespace, node: StoredNode | None
-) -> list[AuditCheckpoint] | None:
+def load_anchors(args: argparse.Namespace, node: StoredNode | None) -> list[AuditCheckpoint] | None:
     """Return the anchors to verify the audit log against, or None without --anchors.
 
     Args:
@@ -118,13 +120,13 @@ def chosen_anchors(
 
     node_id = args.node or ("" if node is None else node.node_id())
     if args.anchors:
-        with rights.reading(args.anchors):
+        with rights.as_reader(args.anchors):
             found = read_anchors_file(Path(args.anchors))
         nodes = {anchor.node_id for anchor in found}
         if not node_id and len(nodes) == 1:
             node_id = next(iter(nodes))
     elif node_id:
-        found = read_anchors(_ask(args, node_id), "the node's response")
+        found = read_anchors(_fetch_anchors(args, node_id), "the node's response")
     if not node_id:
         raise ArgumentError(
             "cannot compare the log with anchors",
@@ -135,14 +137,14 @@ def chosen_anchors(
     return [anchor for anchor in found if anchor.node_id == node_id]
 
 
-def complaint(found: Verification) -> str:
+def failure_summary(found: Verification) -> str:
     """Return the closing sentence for an audit log that failed verification."""
     if found.anchors is not None and not found.anchors["comparable"] and len(found.problems) == 1:
         return "The hash chain is intact, but no anchor proves that it is the original."
     return "The log was modified; see docs/runbook/audit-broken.md."
 
 
-def verdict(found: Verification) -> str:
+def anchor_summary(found: Verification) -> str:
     """Describe how much of a verified log its anchors cover; empty if none were compared."""
     if found.anchors is None or not found.ok:
         return ""

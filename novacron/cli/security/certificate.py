@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from novacron.security.pki.issuer import Grant
     from novacron.security.pki.own_material import OwnMaterial
 
-_DAY = 86400.0
+_DAY_SECONDS = 86400.0
 
 
 def register(subparsers: Subparsers) -> None:
@@ -129,22 +129,26 @@ def show_certificate(args: argparse.Namespace) -> int:
     joined = None if outside else read_joined(node.directory)
     path = Path(settings.certificate or node.directory.pki / "node.pem")
     ca_path = Path(settings.ca_certificate or node.directory.pki / "ca.pem")
-    chain = inspection.load_certificates(read(path), str(path), "security.certificate")
-    roots = inspection.load_certificates(read(ca_path), str(ca_path), "security.ca_certificate")
+    chain = inspection.load_certificates(
+        read_certificate_file(path), str(path), "security.certificate"
+    )
+    roots = inspection.load_certificates(
+        read_certificate_file(ca_path), str(ca_path), "security.ca_certificate"
+    )
     if args.pem:
         print(b"".join(map(inspection.as_pem, chain)).decode(), end="")
         return 0
     now = time.time()
     where = str(path)
     checks: list[Callable[[], None]] = [
-        lambda: inspection.check_dates(chain[0], where, "security.certificate", now),
-        lambda: inspection.check_dates(roots[0], str(ca_path), "security.ca_certificate", now),
-        lambda: inspection.check_purposes(chain, where, "security.certificate"),
+        lambda: inspection.check_validity(chain[0], where, "security.certificate", now),
+        lambda: inspection.check_validity(roots[0], str(ca_path), "security.ca_certificate", now),
+        lambda: inspection.check_extended_key_usage(chain, where, "security.certificate"),
         lambda: inspection.check_name(chain[0], node.node_id(), where, "security.certificate"),
         lambda: inspection.check_chain(chain, roots, where, "security.ca_certificate", now),
     ]
     if not outside:
-        key = inspection.load_private_key(read(path), where, "")
+        key = inspection.load_private_key(read_certificate_file(path), where, "")
         checks.append(lambda: inspection.check_key(chain[0], key, where, ""))
     problems = []
     for check in checks:
@@ -162,9 +166,9 @@ def show_certificate(args: argparse.Namespace) -> int:
         "serial": f"{chain[0].serial_number:x}",
         "fingerprint_sha256": _fingerprint(chain[0]),
         "authority_fingerprint_sha256": _fingerprint(roots[0]),
-        "not_before": documents.to_text(chain[0].not_valid_before_utc.timestamp()),
-        "not_after": documents.to_text(not_after),
-        "days_left": round((not_after - now) / _DAY, 1),
+        "not_before": documents.format_time(chain[0].not_valid_before_utc.timestamp()),
+        "not_after": documents.format_time(not_after),
+        "days_left": round((not_after - now) / _DAY_SECONDS, 1),
         "problems": problems,
     }
     print(as_json(found) if args.json else pairs(found))
@@ -185,9 +189,9 @@ def renew_certificate(args: argparse.Namespace) -> int:
         found = _renew_joined(args, node)
     else:
         source = own_material(node)
-        node.record("certificate.renew", "certificate")
+        node.audit("certificate.renew", "certificate")
         material = source.material(force=True)
-        found = {"serial": material.serial, "not_after": documents.to_text(material.not_after)}
+        found = {"serial": material.serial, "not_after": documents.format_time(material.not_after)}
     text = f"New certificate {found['serial']}, valid until {found['not_after']}."
     return report(args, found, text)
 
@@ -231,10 +235,10 @@ def _renew_joined(args: argparse.Namespace, node: StoredNode) -> Any:
     try:
         client = client_for(args)
     except NodeNotRunningError as exc:
-        if key_files.copies(node.directory):
-            node.record("certificate.renew", "certificate")
+        if key_files.list_copies(node.directory):
+            node.audit("certificate.renew", "certificate")
             grant = renew_with_copy(node)
-            return {"serial": grant.serial, "not_after": documents.to_text(grant.not_after)}
+            return {"serial": grant.serial, "not_after": documents.format_time(grant.not_after)}
         raise NodeNotRunningError(
             "cannot renew the certificate",
             why="the node is not running, and must request its certificate from a peer",
@@ -250,23 +254,25 @@ def list_certificates(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=False)
     now = time.time()
     entries = Ledger(node.directory).read()
-    if (node.directory.pki / "joined.json").exists() and not key_files.copies(node.directory):
+    if (node.directory.pki / "joined.json").exists() and not key_files.list_copies(node.directory):
         print(
             "novacron: this node has no CA key; run this on a voter for the list", file=sys.stderr
         )
     authorities = node.directory.pki / "ca.pem"
-    bundle = trust_bundle.read(read(authorities), str(authorities)) if entries else None
-    former = bundle.forgotten() if bundle is not None else ()
+    bundle = (
+        trust_bundle.read(read_certificate_file(authorities), str(authorities)) if entries else None
+    )
+    former = bundle.retired_cas() if bundle is not None else ()
     found = [entry.describe(now, former) for entry in entries]
     columns = ("node_id", "serial", "state", "not_after", "names")
     rows = [[entry[column] for column in columns] for entry in found]
-    return report(args, {"certificates": found}, table(columns, rows, least=("serial", "names")))
+    return report(args, {"certificates": found}, table(columns, rows, optional=("serial", "names")))
 
 
 def revoke_certificates(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=True)
     issuer = node.issuer()
-    node.record("certificate.revoke", f"certificate:{args.target[:64]}", reason=args.reason)
+    node.audit("certificate.revoke", f"certificate:{args.target[:64]}", reason=args.reason)
     serials = issuer.revoke(args.target, args.reason)
     text = f"Revoked {', '.join(serials) if serials else 'nothing: no matching certificate is valid'}.\n"
     text += "A running node closes their connections within two seconds and notifies its peers."
@@ -279,7 +285,7 @@ def _fingerprint(certificate: x509.Certificate) -> str:
     return certificate.fingerprint(hashes.SHA256()).hex(":")
 
 
-def read(path: Path) -> bytes:
+def read_certificate_file(path: Path) -> bytes:
     try:
         return path.read_bytes()
     except OSError as exc:

@@ -66,7 +66,7 @@ def register(subparsers: Subparsers) -> None:
         required=True,
         help="pkcs11:token=TOKEN;object=LABEL or file:PATH",
     )
-    init.set_defaults(run=make_master_key)
+    init.set_defaults(run=create_master_key)
 
     rotate = add_action(
         actions,
@@ -98,7 +98,7 @@ def show_status(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=False)
     found = node.keyring().status()
     reference = node.settings.security.master_key
-    options = ModuleOptions.of(node.settings.security, node.directory, insist=True)
+    options = ModuleOptions.from_settings(node.settings.security, node.directory, retry_pin=True)
     if module := KeyReference(reference, options).module:
         found["module"] = {"reference": reference, **module.describe()}
     if args.json:
@@ -114,21 +114,23 @@ def show_status(args: argparse.Namespace) -> int:
     return 0
 
 
-def make_master_key(args: argparse.Namespace) -> int:
+def create_master_key(args: argparse.Namespace) -> int:
     from novacron.config import data_directory_for
-    from novacron.config.options import load_beside_node
+    from novacron.config.options import load_for_command
 
-    settings = load_beside_node(args).settings
+    settings = load_for_command(args).settings
     directory = data_directory_for(settings)
-    reference = KeyReference(args.to, ModuleOptions.of(settings.security, directory, insist=True))
+    reference = KeyReference(
+        args.to, ModuleOptions.from_settings(settings.security, directory, retry_pin=True)
+    )
     # Audit this if the node has run; before the first boot there is no audit log.
     if directory.secrets.is_dir():
-        StoredNode(args, change=True).record("key.make_master", "keyring", to=args.to)
+        StoredNode(args, change=True).audit("key.make_master", "keyring", to=args.to)
     text = (
         f"Created the master key {args.to}. Set security.master_key to it before the first boot; "
         "on a node that has booted, run `novacron keys rotate --master --to` with it first."
     )
-    return report(args, reference.make(), text)
+    return report(args, reference.create(), text)
 
 
 def rotate_keys(args: argparse.Namespace) -> int:
@@ -139,11 +141,11 @@ def rotate_keys(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=True)
     keyring = node.keyring()
     if not args.master:
-        node.record("key.rotate", "keyring")
+        node.audit("key.rotate", "keyring")
         id = keyring.rotate()
         return report(args, {"active": id}, f"Data key {id} is now active.")
     # Validate before auditing: an invalid reference may be a pasted secret.
-    node.record("key.rotate_master", "keyring", to=KeyReference(args.to or "file:").text)
+    node.audit("key.rotate_master", "keyring", to=KeyReference(args.to or "file:").text)
     keyring.rotate_master(args.to)
     text = f"New master key in {node.directory.secrets / 'master.key'}. Back it up."
     if args.to:

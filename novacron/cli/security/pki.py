@@ -60,11 +60,11 @@ def register(subparsers: Subparsers) -> None:
 
 
 def init_authority(args: argparse.Namespace) -> int:
-    from novacron.cluster.first_node import found
+    from novacron.cluster.trust.first_node import init_first_node
     from novacron.config import data_directory_for
-    from novacron.config.options import load_beside_node
+    from novacron.config.options import load_for_command
 
-    settings = load_beside_node(args).settings
+    settings = load_for_command(args).settings
     directory = data_directory_for(settings)
     name = args.name
     if name is not None and not (0 < len(name) <= 40 and name.isprintable()):
@@ -73,20 +73,20 @@ def init_authority(args: argparse.Namespace) -> int:
             why="the name must have 1 to 40 printable characters",
             remedy="choose another name",
         )
-    made = found(directory, settings, name or "")
-    description = _describe(directory, settings)
+    made = init_first_node(directory, settings, name or "")
+    description = _describe_ca(directory, settings)
     text = "Created the CA." if made else "The CA already exists."
     return report(args, {"made": made, **description}, f"{text}\n{pairs(description)}")
 
 
 def show_authority(args: argparse.Namespace) -> int:
     node = StoredNode(args, change=False)
-    description = _describe(node.directory, node.settings)
+    description = _describe_ca(node.directory, node.settings)
     return report(args, description, pairs(description))
 
 
-def _describe(directory: DataDirectory, settings: Settings) -> dict[str, Any]:
-    from novacron.cli.security.certificate import read
+def _describe_ca(directory: DataDirectory, settings: Settings) -> dict[str, Any]:
+    from novacron.cli.security.certificate import read_certificate_file
     from novacron.security.pki import inspection, key_files, trust_bundle
     from novacron.security.pki.joined_material import read_joined
     from novacron.security.pki.ledger import Ledger
@@ -94,17 +94,17 @@ def _describe(directory: DataDirectory, settings: Settings) -> dict[str, Any]:
     outside = settings.security.ca_certificate
     joined = None if outside else read_joined(directory)
     path = Path(outside) if outside else directory.pki / "ca.pem"
-    data = read(path)
+    data = read_certificate_file(path)
     roots = inspection.load_certificates(data, str(path), "security.ca_certificate")
     bundle = None if outside else trust_bundle.read(data, str(path))
-    held_here = joined is None or bool(key_files.copies(directory))
+    held_here = joined is None or bool(key_files.list_copies(directory))
     found: dict[str, Any] = {
         "authority": inspection.key_hash(roots[0].public_key()),
         "name": inspection.authority_name(roots[0]),
         "held": "outside" if outside else "by this node" if held_here else "by another node",
         "certificate": str(path),
-        "not_after": documents.to_text(roots[0].not_valid_after_utc.timestamp()),
-        "revocation_list": _list_number(directory, roots),
+        "not_after": documents.format_time(roots[0].not_valid_after_utc.timestamp()),
+        "revocation_list": _crl_number(directory, roots),
     }
     if bundle is not None:
         found["roots"] = bundle.number
@@ -112,20 +112,20 @@ def _describe(directory: DataDirectory, settings: Settings) -> dict[str, Any]:
         found["cluster"] = bundle.cluster
         found["also_trusted"] = [inspection.key_hash(each.public_key()) for each in roots[1:]]
     if joined:
-        found["joined"] = documents.to_text(joined.since)
+        found["joined"] = documents.format_time(joined.since)
         found["joined_by_way_of"] = joined.source
     elif not outside:
         now = time.time()
-        live = [entry for entry in Ledger(directory).read() if entry.live(now)]
+        live = [entry for entry in Ledger(directory).read() if entry.is_valid(now)]
         found["nodes"] = len({entry.node_id for entry in live})
     return found
 
 
-def _list_number(directory: DataDirectory, roots: Any) -> int:
+def _crl_number(directory: DataDirectory, roots: Any) -> int:
     from novacron.errors import SecurityError
-    from novacron.security.pki.revocations import check_list
+    from novacron.security.pki.revocations import verify_crl
 
     try:
-        return check_list((directory.pki / "crl.pem").read_bytes(), roots).number
+        return verify_crl((directory.pki / "crl.pem").read_bytes(), roots).number
     except (OSError, SecurityError):
         return 0

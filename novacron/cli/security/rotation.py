@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.tables import as_json, pairs, table
 from novacron.cli.security.certificate import own_material, renew_with_copy
-from novacron.cli.stored import StoredNode, Subparsers, add_action, duration, report
+from novacron.cli.stored import StoredNode, Subparsers, add_action, parse_duration, report
 
 if TYPE_CHECKING:
     from novacron.security.pki.rotation import Progress, Rotation
 
-LOOK_EVERY = 0.5
+POLL_INTERVAL_SECONDS = 0.5
 """For ``status --wait``; nodes report within about two seconds."""
 
 
@@ -70,7 +70,7 @@ def register(actions: Subparsers) -> None:
     status.add_argument(
         "--wait",
         metavar="TIME",
-        type=duration,
+        type=parse_duration,
         help="wait up to TIME for all nodes to be ready, e.g. 90s or 10m",
     )
     status.set_defaults(run=show_rotation)
@@ -82,7 +82,7 @@ def register(actions: Subparsers) -> None:
         "Use the new CA for all certificates, join tokens and CRLs. Nodes renew their certificates\nimmediately and reconnect. A node that does not know the new CA yet still works, because\ncertificates come with a cross-signature from the old CA. Earlier join tokens stay valid until\nthe rotation finishes. This step can be undone only by another rotation.",
         [("novacron pki rotate issue --json", "for scripts")],
     )
-    issue.set_defaults(run=issue_anew)
+    issue.set_defaults(run=issue_from_new_ca)
 
     finish = add_action(
         steps,
@@ -114,24 +114,24 @@ def register(actions: Subparsers) -> None:
     abort.set_defaults(run=abort_rotation)
 
 
-def _open(args: argparse.Namespace, *, change: bool) -> tuple[StoredNode, Rotation]:
+def _open_rotation(args: argparse.Namespace, *, change: bool) -> tuple[StoredNode, Rotation]:
     from novacron.security.pki.rotation import Rotation
 
     node = StoredNode(args, change=change)
     return node, Rotation(node.issuer())
 
 
-def _record(node: StoredNode, step: str, rotation: Rotation, **details: object) -> None:
+def _audit_step(node: StoredNode, step: str, rotation: Rotation, **details: object) -> None:
     before = rotation.progress()
     target = f"authority:{(before.new or before.old)[:16]}"
-    node.record(f"authority.{step}", target, stage=before.stage, **details)
+    node.audit(f"authority.{step}", target, stage=before.stage, **details)
 
 
 def begin_rotation(args: argparse.Namespace) -> int:
-    node, rotation = _open(args, change=True)
-    _record(node, "begin", rotation)
+    node, rotation = _open_rotation(args, change=True)
+    _audit_step(node, "begin", rotation)
     progress = rotation.begin()
-    return _done(
+    return _report_step(
         args,
         progress,
         f"Created the CA {progress.new}. Trust bundle {progress.number} lists both CAs and reaches the nodes within seconds.",
@@ -139,39 +139,39 @@ def begin_rotation(args: argparse.Namespace) -> int:
 
 
 def show_rotation(args: argparse.Namespace) -> int:
-    _, rotation = _open(args, change=False)
+    _, rotation = _open_rotation(args, change=False)
     progress = rotation.progress()
     deadline = time.monotonic() + (args.wait or 0.0)
-    said = -1
-    while progress.behind and time.monotonic() < deadline:
-        left = len(progress.behind)
-        if left != said and not args.json:
+    last_reported = -1
+    while progress.lagging_nodes and time.monotonic() < deadline:
+        left = len(progress.lagging_nodes)
+        if left != last_reported and not args.json:
             print(
                 f"waiting for {left} of {len(progress.nodes)} nodes: "
-                + ", ".join(node.node_id[:8] for node in progress.behind[:8])
+                + ", ".join(node.node_id[:8] for node in progress.lagging_nodes[:8])
                 + (" …" if left > 8 else ""),
                 file=sys.stderr,
             )
-            said = left
-        time.sleep(LOOK_EVERY)
+            last_reported = left
+        time.sleep(POLL_INTERVAL_SECONDS)
         progress = rotation.progress()
-    _print(args, progress)
-    return 1 if progress.behind else 0
+    _print_progress(args, progress)
+    return 1 if progress.lagging_nodes else 0
 
 
-def issue_anew(args: argparse.Namespace) -> int:
-    node, rotation = _open(args, change=True)
-    _record(node, "issue", rotation)
+def issue_from_new_ca(args: argparse.Namespace) -> int:
+    node, rotation = _open_rotation(args, change=True)
+    _audit_step(node, "issue", rotation)
     progress = rotation.issue()
-    behind = len(progress.behind)
-    return _done(
+    behind = len(progress.lagging_nodes)
+    return _report_step(
         args,
         progress,
         f"The CA {progress.new} now issues certificates. {behind} of {len(progress.nodes)} nodes need a new certificate and will renew immediately.",
     )
 
 
-def _renew_own(node: StoredNode) -> None:
+def _renew_own_certificate(node: StoredNode) -> None:
     """Renew this node's certificate, unless the new CA has already issued it."""
     issuer = node.issuer()
     if not issuer.has_joined:
@@ -181,10 +181,10 @@ def _renew_own(node: StoredNode) -> None:
 
 
 def finish_rotation(args: argparse.Namespace) -> int:
-    node, rotation = _open(args, change=True)
-    behind = [each.node_id for each in rotation.progress().behind]
-    _record(node, "finish", rotation, forced=args.force, behind=behind)
-    progress, voided = rotation.finish(lambda: _renew_own(node), force=args.force)
+    node, rotation = _open_rotation(args, change=True)
+    behind = [each.node_id for each in rotation.progress().lagging_nodes]
+    _audit_step(node, "finish", rotation, forced=args.force, behind=behind)
+    progress, voided = rotation.finish(lambda: _renew_own_certificate(node), force=args.force)
     if args.json:
         left = behind if args.force else []
         print(as_json({**progress.describe(), "revoked_tokens": voided, "left_behind": left}))
@@ -201,19 +201,21 @@ def finish_rotation(args: argparse.Namespace) -> int:
 
 
 def abort_rotation(args: argparse.Namespace) -> int:
-    node, rotation = _open(args, change=True)
-    _record(node, "abort", rotation)
+    node, rotation = _open_rotation(args, change=True)
+    _audit_step(node, "abort", rotation)
     progress = rotation.abort()
-    return _done(args, progress, f"Only the CA {progress.old} is trusted; the new key was deleted.")
+    return _report_step(
+        args, progress, f"Only the CA {progress.old} is trusted; the new key was deleted."
+    )
 
 
-def _done(args: argparse.Namespace, progress: Progress, sentence: str) -> int:
+def _report_step(args: argparse.Namespace, progress: Progress, sentence: str) -> int:
     if progress.stage != "none":
         sentence += f"\nNext: novacron pki rotate status --wait 5m, then {progress.next}"
     return report(args, progress.describe(), sentence)
 
 
-def _print(args: argparse.Namespace, progress: Progress) -> None:
+def _print_progress(args: argparse.Namespace, progress: Progress) -> None:
     described = progress.describe()
     if args.json:
         print(as_json(described))

@@ -25,14 +25,14 @@ from novacron.cli.stored import (
     StoredNode,
     Subparsers,
     add_action,
-    duration,
     new_file,
+    parse_duration,
     report,
 )
 from novacron.errors import ApiError
 
-_PUBLISH_SECONDS = 5.0
-_ROOM = 512
+_PUBLISH_TIMEOUT_SECONDS = 5.0
+_RESERVED_BYTES = 512
 """The longest token, a join token, has 136 bytes."""
 
 
@@ -97,7 +97,7 @@ def register(subparsers: Subparsers) -> None:
     )
     create.add_argument(
         "--ttl",
-        type=duration,
+        type=parse_duration,
         metavar="TIME",
         help="token lifetime: 90s, 30m, 12h, 30d (default: until revoked; 10m with --role node)",
     )
@@ -139,14 +139,14 @@ def register(subparsers: Subparsers) -> None:
     rotate.add_argument("id", metavar="ID", help="token id, not its secret")
     rotate.add_argument(
         "--grace",
-        type=_grace,
+        type=_parse_grace,
         default=3600.0,
         metavar="TIME",
         help="how long the old secret is still accepted: 0, 90s, 30m, 12h, up to 30d (default: 1h)",
     )
     rotate.add_argument(
         "--ttl",
-        type=duration,
+        type=parse_duration,
         metavar="TIME",
         help="new lifetime, counted from now (default: unchanged)",
     )
@@ -178,19 +178,21 @@ def register(subparsers: Subparsers) -> None:
 
 
 def create_token(args: argparse.Namespace) -> int:
-    from novacron.security.access.resources import EVERYTHING, check_patterns
+    from novacron.security.access.resources import UNRESTRICTED, check_patterns
 
     _check_arguments(args)
-    resources = list(check_patterns(args.resource or EVERYTHING))
+    resources = list(check_patterns(args.resource or UNRESTRICTED))
     about = {"name": args.name, "role": args.role, "resources": resources}
     # Revoke the token if it cannot be audited or written to the output file.
     with contextlib.ExitStack() as undo, contextlib.ExitStack() as output:
-        write = output.enter_context(_output(args.output))
+        write = output.enter_context(_secret_writer(args.output))
         if args.cluster:
-            client, wanted = client_for(args), {**about, "ttl": args.ttl, "scope": "cluster"}
-            created = client.post("tokens", wanted, "create the token")
+            client, request = client_for(args), {**about, "ttl": args.ttl, "scope": "cluster"}
+            created = client.post("tokens", request, "create the token")
             id, secret = created["id"], created["secret"]
-            undo.callback(client.delete, _route(id), "revoke the token that could not be written")
+            undo.callback(
+                client.delete, _token_path(id), "revoke the token that could not be written"
+            )
         elif args.role == "node":
             node = StoredNode(args, change=True)
             issuer = node.issuer()
@@ -199,7 +201,7 @@ def create_token(args: argparse.Namespace) -> int:
             id, secret = issuer.tokens.create_blocking(args.name or "", args.ttl, args.node_id)
             undo.callback(issuer.tokens.revoke_blocking, id)
             secret += f"_{authority}"
-            node.record("token.create", f"token:{id}", name=args.name or "", role="node")
+            node.audit("token.create", f"token:{id}", name=args.name or "", role="node")
             if not _wait_for_voters(node, id):
                 about["warnings"].append(
                     "the other voters do not have this token yet; join through this node"
@@ -209,13 +211,13 @@ def create_token(args: argparse.Namespace) -> int:
             tokens = node.tokens()
             id, secret = tokens.create_blocking(args.name, args.role, args.ttl, resources)
             undo.callback(tokens.revoke_blocking, id)
-            node.record("token.create", f"token:{id}", **about)
+            node.audit("token.create", f"token:{id}", **about)
         write(secret)
         output.close()
         undo.pop_all()
     for warning in () if args.json else about.get("warnings", ()):
         print(f"novacron: {warning}", file=sys.stderr)
-    return _hand_over(args, {"id": id, **about}, secret, f"Token {id}")
+    return _report_secret(args, {"id": id, **about}, secret, f"Token {id}")
 
 
 def list_tokens(args: argparse.Namespace) -> int:
@@ -234,29 +236,32 @@ def list_tokens(args: argparse.Namespace) -> int:
         node = StoredNode(args, change=False)
         found = node.tokens().list() + node.join_tokens().list()
     rows = [[entry[column] for column in columns] for entry in found]
-    return report(args, {"tokens": found}, table(columns, rows, least=("created", "resources")))
+    return report(args, {"tokens": found}, table(columns, rows, optional=("created", "resources")))
 
 
 def rotate_token(args: argparse.Namespace) -> int:
-    with _output(args.output) as write:
+    with _secret_writer(args.output) as write:
         if args.cluster:
-            route, wanted = _route(args.id) + "/rotate", {"grace": args.grace, "ttl": args.ttl}
-            secret = client_for(args).post(route, wanted, "rotate the token")["secret"]
+            route, request = (
+                _token_path(args.id) + "/rotate",
+                {"grace": args.grace, "ttl": args.ttl},
+            )
+            secret = client_for(args).post(route, request, "rotate the token")["secret"]
         else:
             node = StoredNode(args, change=True)
-            node.record("token.rotate", f"token:{args.id[:32]}", grace=args.grace)
+            node.audit("token.rotate", f"token:{args.id[:32]}", grace=args.grace)
             secret = node.tokens().rotate_blocking(args.id, args.grace, args.ttl).secret
         write(secret)
     about = {"id": args.id, "grace": args.grace}
-    return _hand_over(args, about, secret, f"The new secret of token {args.id}")
+    return _report_secret(args, about, secret, f"The new secret of token {args.id}")
 
 
 def revoke_token(args: argparse.Namespace) -> int:
     if args.cluster:
-        client_for(args).delete(_route(args.id), "revoke the token")
+        client_for(args).delete(_token_path(args.id), "revoke the token")
     else:
         node = StoredNode(args, change=True)
-        node.record("token.revoke", f"token:{args.id[:32]}")
+        node.audit("token.revoke", f"token:{args.id[:32]}")
         joins = node.join_tokens()
         join_token = joins.find(args.id)
         (joins if join_token else node.tokens()).revoke_blocking(args.id)
@@ -317,7 +322,7 @@ def _wait_for_voters(node: StoredNode, id: str) -> bool:
         running_address(node.directory)
     except ApiError:
         return False
-    tokens, deadline = node.join_tokens(), time.monotonic() + _PUBLISH_SECONDS
+    tokens, deadline = node.join_tokens(), time.monotonic() + _PUBLISH_TIMEOUT_SECONDS
     while (token := tokens.find(id)) is not None and token.published != token.progress:
         if time.monotonic() > deadline:
             return False
@@ -325,16 +330,16 @@ def _wait_for_voters(node: StoredNode, id: str) -> bool:
     return True
 
 
-def _grace(text: str) -> float:
-    return 0.0 if text in ("0", "0s") else duration(text)
+def _parse_grace(text: str) -> float:
+    return 0.0 if text in ("0", "0s") else parse_duration(text)
 
 
-def _route(id: str) -> str:
+def _token_path(id: str) -> str:
     return f"tokens/{quote(id, safe='')}"
 
 
 @contextlib.contextmanager
-def _output(path: str | None) -> Iterator[Callable[[str], object]]:
+def _secret_writer(path: str | None) -> Iterator[Callable[[str], object]]:
     """Yield a function that writes a secret to the new file *path*, if one is given.
 
     Space is reserved first, so that a full disk cannot lose the only valid secret.
@@ -344,7 +349,7 @@ def _output(path: str | None) -> Iterator[Callable[[str], object]]:
         return
     with new_file(path) as file:
         try:
-            os.posix_fallocate(file.fileno(), 0, _ROOM)
+            os.posix_fallocate(file.fileno(), 0, _RESERVED_BYTES)
         except OSError as exc:
             raise ArgumentError(
                 f"cannot write to {path}",
@@ -354,7 +359,7 @@ def _output(path: str | None) -> Iterator[Callable[[str], object]]:
         yield lambda secret: file.truncate(file.write(f"{secret}\n".encode()))
 
 
-def _hand_over(args: argparse.Namespace, about: dict[str, Any], secret: str, name: str) -> int:
+def _report_secret(args: argparse.Namespace, about: dict[str, Any], secret: str, name: str) -> int:
     if args.output:
         return report(args, about, f"{name} was written to {args.output}.")
     return report(args, {**about, "token": secret}, secret)

@@ -17,17 +17,17 @@ from novacron.cli.actions import (
     add_quiet_option,
     add_shared_options,
     add_task_options,
-    part,
+    quote_segment,
 )
-from novacron.cli.client import NodeClient, NodeLacksError, client_for
+from novacron.cli.client import NodeClient, ResourceMissingError, client_for
 from novacron.cli.output.failure import print_error
-from novacron.cli.output.progress import size
+from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.storage.upload import upload_image
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.task_progress import FAILED, Task, Work
-from novacron.cli.vm.arguments import name, read_file
-from novacron.cli.vm.show import readable
+from novacron.cli.task_progress import EXIT_FAILED, Task, TaskRunner
+from novacron.cli.vm.arguments import parse_name, read_file
+from novacron.cli.vm.show import display_fields
 from novacron.errors import ApiError
 
 
@@ -60,7 +60,9 @@ def register(subparsers: Subparsers) -> None:
         ],
     )
     bring.add_argument("source", metavar="FILE|URL", help="local file, or http(s) URL")
-    bring.add_argument("--name", type=name, metavar="NAME", help="image name (default: from FILE)")
+    bring.add_argument(
+        "--name", type=parse_name, metavar="NAME", help="image name (default: from FILE)"
+    )
     bring.add_argument(
         "--sha256",
         metavar="HASH|FILE",
@@ -106,7 +108,7 @@ def register(subparsers: Subparsers) -> None:
 
 
 def import_image(args: argparse.Namespace) -> int:
-    from novacron.vm.storage.images import name_of, read_sha256
+    from novacron.vm.storage.images.store import name_from_source, read_sha256
 
     options = {"name": args.name, "pool": args.pool, "kind": args.kind}
     given = {option: value for option, value in options.items() if value}
@@ -118,42 +120,42 @@ def import_image(args: argparse.Namespace) -> int:
             else args.sha256
         )
         given["sha256"] = read_sha256(text, PurePath(urlsplit(args.source).path).name)
-    with Work(args) as work:
-        said = partial(_imported, work)
+    with TaskRunner(args) as work:
+        summarize = partial(_format_imported, work)
         if scheme := re.match(r"https?://", args.source, re.IGNORECASE):
             # The API takes the scheme in lower case, and no bytes that are not UTF-8.
             rest = re.sub(
                 "[\udc80-\udcff]", lambda byte: urls.escape(byte[0]), args.source[scheme.end() :]
             )
             body = {"url": scheme[0].lower() + rest, **given}
-            return work.carry_out([lambda client: client.post("images", body)], said)
+            return work.run([lambda client: client.post("images", body)], summarize)
         if "://" in args.source:
             raise ArgumentError(
                 f"cannot import {args.source}",
                 why="only http:// and https:// URLs are supported",
                 remedy="download the file, then import it",
             )
-        given.setdefault("name", name_of(args.source))
+        given.setdefault("name", name_from_source(args.source))
         task = upload_image(work, given, args.source)
-        return work.carry_out([lambda client: {"task": task}], said)
+        return work.run([lambda client: {"task": task}], summarize)
 
 
-def _imported(work: Work, task: Task) -> str:
-    image = work.follower.get(f"images/{part(task['subject'])}", "")
+def _format_imported(work: TaskRunner, task: Task) -> str:
+    image = work.follower.get(f"images/{quote_segment(task['subject'])}", "")
     shown = cell(image["name"])
     use = {"disk": f"--image {shown}", "iso": f"--iso {shown}", "boot": f"--kernel {shown}"}
-    return f"imported {shown} ({size(image['size_bytes'])}); use it with `novacron vm create NAME {use[image['kind']]}`"
+    return f"imported {shown} ({format_size(image['size_bytes'])}); use it with `novacron vm create NAME {use[image['kind']]}`"
 
 
 _COLUMNS = ("name", "kind", "size", "file", "pool", "nodes", "used by")
 
 
-def _in_cluster(client: NodeClient, call: Callable[[str], Any], path: str) -> Any:
+def _call_cluster_wide(client: NodeClient, call: Callable[[str], Any], path: str) -> Any:
     """Call the cluster-wide form of *path*, or the node's own with --node or an old release."""
     if not client.node:
         try:
             return call(f"cluster/{path}")
-        except NodeLacksError as error:
+        except ResourceMissingError as error:
             if error.what.startswith("there is no image"):
                 raise
     return call(path)
@@ -161,43 +163,47 @@ def _in_cluster(client: NodeClient, call: Callable[[str], Any], path: str) -> An
 
 def list_images(args: argparse.Namespace) -> int:
     client = client_for(args)
-    answer = _in_cluster(client, client.get, "images")
+    answer = _call_cluster_wide(client, client.get, "images")
     if args.json:
         print(as_json(answer))
     elif images := answer["images"]:
-        rows = [_row(image) for image in images]
+        rows = [_image_row(image) for image in images]
         columns = [one for one in _COLUMNS if "nodes" in images[0] or one != "nodes"]
         print(
-            table(columns, [[row[one] for one in columns] for row in rows], least=("file", "pool"))
+            table(
+                columns, [[row[one] for one in columns] for row in rows], optional=("file", "pool")
+            )
         )
     else:
         print("no images; add one with `novacron image import FILE`")
     return 0
 
 
-def _row(image: Mapping[str, Any]) -> dict[str, Any]:
+def _image_row(image: Mapping[str, Any]) -> dict[str, Any]:
     pools = sorted({copy["pool"] for copy in image.get("copies", [image])})
     cells = (
         image.get("reference", image["name"]),
         image["kind"],
-        size(image["size_bytes"]),
-        size(image["file_bytes"]),
+        format_size(image["size_bytes"]),
+        format_size(image["file_bytes"]),
         ", ".join(filter(None, pools)),
-        _first(image.get("nodes", ())),
-        _first(image.get("uses", image["used_by"])),
+        _abbreviate_list(image.get("nodes", ())),
+        _abbreviate_list(image.get("uses", image["used_by"])),
     )
     return dict(zip(_COLUMNS, cells, strict=True))
 
 
-def _first(names: Sequence[str]) -> str | None:
+def _abbreviate_list(names: Sequence[str]) -> str | None:
     more = f" and {len(names) - 3} more" if len(names) > 3 else ""
     return ", ".join(names[:3]) + more or None
 
 
 def show_image(args: argparse.Namespace) -> int:
     client = client_for(args)
-    image = _in_cluster(client, lambda path: client.get(path, ""), f"images/{part(args.name)}")
-    print(as_json(image) if args.json else pairs(readable(image)))
+    image = _call_cluster_wide(
+        client, lambda path: client.get(path, ""), f"images/{quote_segment(args.name)}"
+    )
+    print(as_json(image) if args.json else pairs(display_fields(image)))
     return 0
 
 
@@ -206,7 +212,11 @@ def delete_images(args: argparse.Namespace) -> int:
     deleted = []
     for image in args.names:
         try:
-            deleted.append(_in_cluster(client, client.delete, f"images/{part(image)}")["deleted"])
+            deleted.append(
+                _call_cluster_wide(client, client.delete, f"images/{quote_segment(image)}")[
+                    "deleted"
+                ]
+            )
         except ApiError as error:
             print_error(error)
         else:
@@ -214,4 +224,4 @@ def delete_images(args: argparse.Namespace) -> int:
                 print(f"deleted image {cell(image)}")
     if args.json:
         print(as_json({"deleted": deleted}))
-    return 0 if len(deleted) == len(args.names) else FAILED
+    return 0 if len(deleted) == len(args.names) else EXIT_FAILED

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import argparse
 
-from novacron.cli.actions import add_group, add_node_action, add_shared_options, part
+from novacron.cli.actions import add_group, add_node_action, add_shared_options, quote_segment
 from novacron.cli.client import client_for
-from novacron.cli.output.progress import size
-from novacron.cli.output.tables import cell, print_answer, table
+from novacron.cli.output.progress import format_size
+from novacron.cli.output.tables import cell, print_result, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import FAILED
+from novacron.cli.task_progress import EXIT_FAILED
 
 
 def register(subparsers: Subparsers) -> None:
@@ -60,8 +60,8 @@ def list_pools(args: argparse.Namespace) -> int:
     rows = [
         [
             pool["name"],
-            None if pool["size_bytes"] is None else size(pool["size_bytes"]),
-            None if pool["free_bytes"] is None else size(pool["free_bytes"]),
+            None if pool["size_bytes"] is None else format_size(pool["size_bytes"]),
+            None if pool["free_bytes"] is None else format_size(pool["free_bytes"]),
             pool["shared"],
             pool.get("state"),
             ", ".join(pool.get("nodes", ())) or None,
@@ -71,7 +71,7 @@ def list_pools(args: argparse.Namespace) -> int:
     ]
     lines = [table(("name", "size", "free", "shared", "state", "nodes", "path"), rows)]
     lines += [cell(pool["why"]) for pool in answer["pools"] if pool.get("why")]
-    return print_answer(args, answer, "\n".join(lines))
+    return print_result(args, answer, "\n".join(lines))
 
 
 def check_pools(args: argparse.Namespace) -> int:
@@ -82,13 +82,13 @@ def check_pools(args: argparse.Namespace) -> int:
         lines.append(cell(f"{finding['kind']}: {where}: {finding['summary']}"))
         done = "moved to the trash" if finding["kind"] == "orphan" else "repaired"
         lines.append("  " + (done if finding["repaired"] else cell(finding["remedy"])))
-    print_answer(
+    print_result(
         args, report, "\n".join(lines) or "records, backing chains and files are consistent"
     )
-    return 0 if report["clean"] else FAILED
+    return 0 if report["clean"] else EXIT_FAILED
 
 
 def accept_pool(args: argparse.Namespace) -> int:
-    pool = client_for(args).post(f"pools/{part(args.pool)}/accept", None)
+    pool = client_for(args).post(f"pools/{quote_segment(args.pool)}/accept", None)
     text = f"accepted {pool['path']} for pool {pool['name']}; `novacron pool check` lists missing files"
-    return print_answer(args, pool, cell(text))
+    return print_result(args, pool, cell(text))

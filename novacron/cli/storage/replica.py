@@ -10,15 +10,15 @@ from novacron.cli.actions import (
     add_quiet_option,
     add_shared_options,
     add_task_options,
-    part,
+    quote_segment,
 )
 from novacron.cli.client import client_for
-from novacron.cli.output.progress import size
-from novacron.cli.output.tables import cell, print_answer, table
+from novacron.cli.output.progress import format_size
+from novacron.cli.output.tables import cell, print_result, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import Task, Work
-from novacron.cli.times import ago, clock
-from novacron.cli.vm.arguments import name
+from novacron.cli.task_progress import Task, TaskRunner
+from novacron.cli.times import format_relative, format_time
+from novacron.cli.vm.arguments import parse_name
 
 
 def register(subparsers: Subparsers) -> None:
@@ -55,7 +55,7 @@ def register(subparsers: Subparsers) -> None:
     )
     for parser in (clone, delete):
         parser.add_argument("replica", metavar="VM", help="name or id of the replicated VM")
-    clone.add_argument("new", type=name, metavar="NEW", help="name of the new VM")
+    clone.add_argument("new", type=parse_name, metavar="NEW", help="name of the new VM")
     add_task_options(clone)
     add_quiet_option(delete)
     add_shared_options(actions)
@@ -64,24 +64,30 @@ def register(subparsers: Subparsers) -> None:
 def list_replicas(args: argparse.Namespace) -> int:
     answer = client_for(args).get("replicas")
     rows = [
-        [one["name"], one["id"][:8], one["source"], ago(one["copied_at"]), size(one["used_bytes"])]
+        [
+            one["name"],
+            one["id"][:8],
+            one["source"],
+            format_relative(one["copied_at"]),
+            format_size(one["used_bytes"]),
+        ]
         for one in answer["replicas"]
     ]
     text = table(("vm", "id", "source", "synced", "used"), rows) if rows else "no replicas"
-    return print_answer(args, answer, text)
+    return print_result(args, answer, text)
 
 
 def clone_replica(args: argparse.Namespace) -> int:
-    def said(task: Task) -> str:
-        new, at = cell(args.new), clock(task["result"]["copied_at"], precise=True)
+    def summarize(task: Task) -> str:
+        new, at = cell(args.new), format_time(task["result"]["copied_at"], precise=True)
         return f"created {new} from {cell(args.replica)} as of {at}; start it with `novacron vm start {new}`"
 
-    path = f"replicas/{part(args.replica)}/clone"
-    with Work(args) as work:
-        return work.carry_out([lambda client: client.post(path, {"name": args.new})], said)
+    path = f"replicas/{quote_segment(args.replica)}/clone"
+    with TaskRunner(args) as work:
+        return work.run([lambda client: client.post(path, {"name": args.new})], summarize)
 
 
 def delete_replica(args: argparse.Namespace) -> int:
-    answer = client_for(args).delete(f"replicas/{part(args.replica)}")
+    answer = client_for(args).delete(f"replicas/{quote_segment(args.replica)}")
     text = f"deleted the replica of {cell(args.replica)}"
-    return print_answer(args, answer, text)
+    return print_result(args, answer, text)

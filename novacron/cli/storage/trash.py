@@ -11,16 +11,23 @@ from novacron.cli.actions import (
     add_node_action,
     add_shared_options,
     add_task_options,
-    part,
+    quote_segment,
 )
 from novacron.cli.client import NodeClient, client_for
-from novacron.cli.cluster_wide import missing_notes, warn_of_missing
-from novacron.cli.output.progress import size
-from novacron.cli.output.tables import cell, print_answer, table
+from novacron.cli.cluster_wide import missing_notes, warn_missing_nodes
+from novacron.cli.output.progress import format_size
+from novacron.cli.output.tables import cell, print_result, table
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.task_progress import FAILED, SHORT_ID, Start, Task, Work, with_notes
-from novacron.cli.times import clock
-from novacron.cli.vm.arguments import name
+from novacron.cli.task_progress import (
+    EXIT_FAILED,
+    SHORT_ID_LENGTH,
+    StartTask,
+    Task,
+    TaskRunner,
+    with_notes,
+)
+from novacron.cli.times import format_time
+from novacron.cli.vm.arguments import parse_name
 
 
 def register(subparsers: Subparsers) -> None:
@@ -49,7 +56,7 @@ def register(subparsers: Subparsers) -> None:
     )
     restore.add_argument("entry", metavar="ENTRY", help="entry id or id prefix")
     restore.add_argument(
-        "--name", type=name, metavar="NAME", help="name for the new VM or the disk"
+        "--name", type=parse_name, metavar="NAME", help="name for the new VM or the disk"
     )
     purge = add_node_action(
         actions,
@@ -69,27 +76,27 @@ def register(subparsers: Subparsers) -> None:
 
 
 def list_entries(args: argparse.Namespace) -> int:
-    answer = _read(client_for(args), args)
+    answer = _fetch_entries(client_for(args), args)
     rows = [
         [
-            one["id"][:SHORT_ID],
+            one["id"][:SHORT_ID_LENGTH],
             one["vm"],
             one["node"],
             one["kind"],
             one["reason"],
             ", ".join(one["disks"] or one["files"]),
-            None if one["used_bytes"] is None else size(one["used_bytes"]),
-            clock(one["created_at"]),
-            clock(one["expires_at"]),
+            None if one["used_bytes"] is None else format_size(one["used_bytes"]),
+            format_time(one["created_at"]),
+            format_time(one["expires_at"]),
         ]
         for one in answer["entries"]
     ]
     heads = ("id", "vm", "node", "kind", "reason", "contents", "used", "displaced", "expires")
     lines = [table(heads, rows) if rows else "no entries", *missing_notes(answer, "trash entries")]
-    return print_answer(args, answer, "\n".join(lines))
+    return print_result(args, answer, "\n".join(lines))
 
 
-def _read(client: NodeClient, args: argparse.Namespace) -> Mapping[str, Any]:
+def _fetch_entries(client: NodeClient, args: argparse.Namespace) -> Mapping[str, Any]:
     answer: dict[str, Any] = client.get("trash" if args.at_node else "cluster/trash")
     if args.vm is not None:
         vm = args.vm.strip().lower()
@@ -102,7 +109,7 @@ def _read(client: NodeClient, args: argparse.Namespace) -> Mapping[str, Any]:
 
 
 def restore_entry(args: argparse.Namespace) -> int:
-    def said(task: Task) -> str:
+    def summarize(task: Task) -> str:
         result = task["result"]
         if "files" in result:
             return f"restored to pool {cell(result['pool'])}: {cell(', '.join(result['files']))}"
@@ -113,10 +120,10 @@ def restore_entry(args: argparse.Namespace) -> int:
             return with_notes(f"restored the earlier disks of {vm}", task)
         return f"restored as the new VM {vm}; start it with `novacron vm start {vm}`"
 
-    path = f"trash/{part(args.entry)}/restore"
+    path = f"trash/{quote_segment(args.entry)}/restore"
     body = {"name": args.name} if args.name else {}
-    with Work(args) as work:
-        return work.carry_out([lambda client: client.post(path, body)], said)
+    with TaskRunner(args) as work:
+        return work.run([lambda client: client.post(path, body)], summarize)
 
 
 def purge_entries(args: argparse.Namespace) -> int:
@@ -125,21 +132,21 @@ def purge_entries(args: argparse.Namespace) -> int:
             "no clear selection of entries to purge", remedy="give one of: entry ids, --vm, --all"
         )
 
-    def purge(entry: str) -> Start:
-        return lambda client: client.delete(f"trash/{part(entry)}")
+    def purge(entry: str) -> StartTask:
+        return lambda client: client.delete(f"trash/{quote_segment(entry)}")
 
-    with Work(args) as work:
+    with TaskRunner(args) as work:
         ids, missing = args.entries, False
         if not ids:
-            answer = _read(work.client, args)
-            warn_of_missing(answer, "trash entries")
+            answer = _fetch_entries(work.client, args)
+            warn_missing_nodes(answer, "trash entries")
             ids = [one["id"] for one in answer["entries"]]
             missing = bool(answer.get("missing_nodes"))
         if not ids and not args.json and not args.quiet:
             print("no entries")
-        status = work.carry_out(
+        status = work.run(
             [purge(entry) for entry in ids],
             lambda task: with_notes(f"purged an entry of {cell(task['subject'])}", task),
             several=True,
         )
-    return status or (FAILED if missing else 0)
+    return status or (EXIT_FAILED if missing else 0)

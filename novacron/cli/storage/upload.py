@@ -13,18 +13,18 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 from novacron import locales, rights
-from novacron.cli.output.progress import size
-from novacron.cli.output.progress_bar import Advance
+from novacron.cli.output.progress import format_size
+from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.stored import ArgumentError
-from novacron.cli.task_progress import Task, Work, failure
+from novacron.cli.task_progress import Task, TaskRunner, task_error
 
-BLOCK = 1024 * 1024
-_LONGEST_NAME = 63
+BLOCK_BYTES = 1024 * 1024
+_MAX_NAME_LENGTH = 63
 REFERENCE = r"[A-Za-z0-9._-]{1,128}(@[A-Za-z0-9._-]+)?"
 """Matches a reference to a VM or image: a name, an id or an id prefix."""
 
 
-def open_file(text: str, doing: str) -> tuple[BufferedReader, int]:
+def open_file(text: str, action: str) -> tuple[BufferedReader, int]:
     """Open the file or block device *text* for reading, and return it with its size.
 
     Raises:
@@ -33,7 +33,7 @@ def open_file(text: str, doing: str) -> tuple[BufferedReader, int]:
     path = Path(text).expanduser()
     why, remedy = "", "check the path"
     try:
-        with rights.reading(path):
+        with rights.as_reader(path):
             file = path.open("rb")
     except FileNotFoundError:
         why = "no such file"
@@ -53,10 +53,10 @@ def open_file(text: str, doing: str) -> tuple[BufferedReader, int]:
             return file, length
         file.close()
         why = why or "the file is empty"
-    raise ArgumentError(f"cannot {doing} {text}", why=why, remedy=remedy)
+    raise ArgumentError(f"cannot {action} {text}", why=why, remedy=remedy)
 
 
-def upload(work: Work, path: str, query: Mapping[str, object], text: str) -> Task:
+def upload(work: TaskRunner, path: str, query: Mapping[str, object], text: str) -> Task:
     """Upload the file *text* to the API path *path*, and return the task that processes it.
 
     Args:
@@ -70,59 +70,64 @@ def upload(work: Work, path: str, query: Mapping[str, object], text: str) -> Tas
     with file:
         given = {name: value for name, value in query.items() if value}
         target = f"{path}?{urlencode({**given, 'size': length})}"
-        blocks = _blocks(file, length, Path(text).name, work.advance)
+        blocks = _read_blocks(file, length, Path(text).name, work.progress)
         task: Task = work.client.put(target, blocks, length)["task"]
         return task
 
 
-def upload_image(work: Work, query: Mapping[str, object], text: str) -> Task:
+def upload_image(work: TaskRunner, query: Mapping[str, object], text: str) -> Task:
     """Upload an image file, passing its name along for the node's error messages."""
     return upload(
-        work, "images/upload", {**query, "file": locales.escaped(Path(text).name)[:255]}, text
+        work,
+        "images/upload",
+        {**query, "file": locales.escape_file_name(Path(text).name)[:255]},
+        text,
     )
 
 
-def image_for(work: Work, text: str, kind: str) -> str:
+def resolve_image(work: TaskRunner, text: str, kind: str) -> str:
     """Resolve an image name or local file to an image, uploading the file if it is new.
 
     Raises:
       ArgumentError: *text* is neither a file nor a valid image name.
       ApiError: The node rejects the upload.
     """
-    from novacron.vm.storage.images import FILE_ENDINGS, name_of
+    from novacron.vm.storage.images.store import KNOWN_SUFFIXES, name_from_source
 
     path = Path(text).expanduser()
-    if not path.exists() and re.fullmatch(REFERENCE, text) and not FILE_ENDINGS.search(text):
+    if not path.exists() and re.fullmatch(REFERENCE, text) and not KNOWN_SUFFIXES.search(text):
         return text
     file, _ = open_file(text, "use")
     with file:
-        work.advance.show(f"reading {path.name}")
+        work.progress.show(f"reading {path.name}")
         digest = hashlib.file_digest(file, "sha256").hexdigest()
     for image in work.client.get(f"images?sha256={digest}")["images"]:
         if image["kind"] == kind:
             return str(image["id"])
     # Add the digest, since file names such as vmlinuz are not unique.
-    name = f"{name_of(text)[: _LONGEST_NAME - 9].rstrip('-.')}-{digest[:8]}"
+    name = f"{name_from_source(text)[: _MAX_NAME_LENGTH - 9].rstrip('-.')}-{digest[:8]}"
     query = {"name": name, "kind": kind, "sha256": digest}
-    task = work.end_of(upload_image(work, query, text))
+    task = work.wait_for(upload_image(work, query, text))
     if task["state"] != "done":
-        raise failure(task)
+        raise task_error(task)
     return name
 
 
-def _read(file: BufferedReader, count: int, name: str) -> bytes:
+def _read_block(file: BufferedReader, count: int, name: str) -> bytes:
     try:
         return file.read(count)
     except OSError as exc:
         raise ArgumentError(f"cannot read {name}", why=exc.strerror or str(exc)) from exc
 
 
-def _blocks(file: BufferedReader, length: int, name: str, advance: Advance) -> Iterator[bytes]:
+def _read_blocks(
+    file: BufferedReader, length: int, name: str, advance: ProgressDisplay
+) -> Iterator[bytes]:
     """Yield the blocks of *file* while updating the progress bar."""
     began, sent = time.monotonic(), 0
-    while block := _read(file, min(BLOCK, length - sent), name):
+    while block := _read_block(file, min(BLOCK_BYTES, length - sent), name):
         # Check before sending the last block, without which the node discards the upload.
-        if sent + len(block) == length and _read(file, 1, name):
+        if sent + len(block) == length and _read_block(file, 1, name):
             raise ArgumentError(
                 f"cannot send {name}",
                 why="the file grew during the upload",
@@ -132,7 +137,9 @@ def _blocks(file: BufferedReader, length: int, name: str, advance: Advance) -> I
         sent += len(block)
         speed = sent / max(0.001, time.monotonic() - began)
         advance.show(
-            f"uploading {name}: {size(sent)} of {size(length)}, {size(speed)}/s", sent, length
+            f"uploading {name}: {format_size(sent)} of {format_size(length)}, {format_size(speed)}/s",
+            sent,
+            length,
         )
     if sent < length:
         raise ArgumentError(

@@ -11,7 +11,7 @@ from novacron import rights
 from novacron.cli.actions import add_group, add_node_action, add_shared_options
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import Subparsers
-from novacron.text import readable
+from novacron.text import format_size
 
 
 def register(subparsers: Subparsers) -> None:
@@ -26,7 +26,7 @@ def register(subparsers: Subparsers) -> None:
     parser = add_node_action(
         actions,
         "bundle",
-        make_bundle,
+        create_bundle,
         "Write a support bundle",
         "Write boot reports, logs, the configuration, versions and the node's status to one archive, even\nif the node is down. Keys, tokens, passwords and guest output are excluded; names and addresses\nare not. With --address or a context, the bundle has only API responses and no files.",
         examples,
@@ -43,24 +43,24 @@ def register(subparsers: Subparsers) -> None:
         metavar="FILE",
         help="output file or directory",
     )
-    add_shared_options(actions, passed_on=False)
+    add_shared_options(actions, forwardable=False)
 
 
-def make_bundle(args: argparse.Namespace) -> int:
+def create_bundle(args: argparse.Namespace) -> int:
     from novacron.cli.support.bundle import gather
 
     name = time.strftime("novacron-support-%Y%m%dT%H%M%SZ", time.gmtime())
-    with rights.reading(args.output):
+    with rights.as_reader(args.output):
         path = args.output / f"{name}.tar.gz" if os.path.isdir(args.output) else args.output
     bundle = gather(args)
-    with rights.writing(path):
+    with rights.as_writer(path):
         bundle.write(path, name)
         size_bytes = path.stat().st_size
-    status = 1 if bundle.cut_short else 0
+    status = 1 if bundle.interrupted else 0
     if args.json:
         print(as_json({"file": str(path), **bundle.manifest()}))
         return status
-    print(f"{cell(path)}: {len(bundle.files)} files, {readable(size_bytes)}")
+    print(f"{cell(path)}: {len(bundle.files)} files, {format_size(size_bytes)}")
     for part, why in bundle.missing.items():
         print(f"  missing {cell(part)}: {cell(why)}")
     print("Secrets are redacted; names and addresses are not. Review the bundle before sharing it.")

@@ -17,14 +17,14 @@ from typing import Any
 from novacron import __version__
 from novacron.cli.client import client_for
 from novacron.cli.client_errors import NodeBusyError, NodeUnreachableError
-from novacron.cli.context_file import LOCAL, chosen
+from novacron.cli.context_file import LOCAL, selected_context
 from novacron.cli.support.scrubbing import scrub, scrub_file, scrub_lines
 from novacron.config.errors import ConfigInvalidError
-from novacron.config.options import find_data_directory, load_beside_node
+from novacron.config.options import find_data_directory, load_for_command
 from novacron.errors import ApiError, InvalidError, NovaCronError
-from novacron.text import readable
+from novacron.text import format_size
 
-ASKED = (
+API_PATHS = (
     "status",
     "version",
     "components",
@@ -73,30 +73,30 @@ class Bundle:
     def __init__(self) -> None:
         self.files: dict[str, str] = {}
         self.missing: dict[str, str] = {}
-        self.cut_short = False
+        self.interrupted = False
         """Whether the node became unreachable partway through."""
 
     def add(self, name: str, content: Any) -> None:
         self.files[name] = json.dumps(scrub(content), indent=2) + "\n"
 
-    def add_file(self, name: str, path: Path, most: int) -> None:
+    def add_file(self, name: str, path: Path, max_bytes: int) -> None:
         try:
             # A symbolic link could point to one of the node's secrets.
             with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
-                start = file.seek(max(0, file.seek(0, os.SEEK_END) - most))
-                text = file.read(most).decode(errors="replace")
+                start = file.seek(max(0, file.seek(0, os.SEEK_END) - max_bytes))
+                text = file.read(max_bytes).decode(errors="replace")
         except OSError as exc:
-            self.lacks(name, exc)
+            self.note_missing(name, exc)
             return
         if start:
             # A partial line may start mid-secret, which redaction would not recognize.
             text = text.partition("\n")[2]
             self.missing[f"the beginning of {name}"] = (
-                f"only the last {readable(most)} are included"
+                f"only the last {format_size(max_bytes)} are included"
             )
         self.files[name] = scrub_file(text) if name.endswith(".json") else scrub_lines(text)
 
-    def lacks(self, part: str, error: NovaCronError | OSError) -> None:
+    def note_missing(self, part: str, error: NovaCronError | OSError) -> None:
         if isinstance(error, ConfigInvalidError):
             # Locations only: the messages quote the file's contents.
             places = (f"{one.source} {one.key}".strip() for one in error.problems)
@@ -134,11 +134,11 @@ class Bundle:
 def gather(args: argparse.Namespace) -> Bundle:
     """Collect all available diagnostics of a node. Raises BundleError if there are none."""
     bundle = Bundle()
-    _ask(bundle, args)
-    if args.address or chosen(args) != LOCAL:
+    _add_api_responses(bundle, args)
+    if args.address or selected_context(args) != LOCAL:
         bundle.missing["logs"] = "logs are on the node's host; run this command there"
     else:
-        _read(bundle, args)
+        _add_local_files(bundle, args)
     if not bundle.files:
         raise BundleError(
             "no node data found",
@@ -157,24 +157,24 @@ def gather(args: argparse.Namespace) -> Bundle:
     return bundle
 
 
-def _ask(bundle: Bundle, args: argparse.Namespace) -> None:
+def _add_api_responses(bundle: Bundle, args: argparse.Namespace) -> None:
     try:
         client = client_for(args)
         client.get("whoami")
     except NovaCronError as exc:
-        bundle.lacks("the node's API responses", exc)
+        bundle.note_missing("the node's API responses", exc)
         return
-    for path in ASKED:
+    for path in API_PATHS:
         name = f"node/{path.partition('?')[0].replace('/', '-')}.json"
         try:
             bundle.add(name, client.get(path))
         except ApiError as exc:
-            bundle.lacks(name, exc)
+            bundle.note_missing(name, exc)
             if isinstance(exc, NodeUnreachableError) and not isinstance(exc, NodeBusyError):
-                bundle.cut_short = True
+                bundle.interrupted = True
 
 
-def _read(bundle: Bundle, args: argparse.Namespace) -> None:
+def _add_local_files(bundle: Bundle, args: argparse.Namespace) -> None:
     root = find_data_directory(args, os.environ)
     try:
         entries = sorted(os.listdir(root))
@@ -188,15 +188,15 @@ def _read(bundle: Bundle, args: argparse.Namespace) -> None:
                 "load": os.getloadavg(),
             },
         )
-        for pattern, most in FILES.items():
+        for pattern, max_bytes in FILES.items():
             for path in sorted(root.glob(pattern)):
-                bundle.add_file(str(path.relative_to(root)), path, most)
+                bundle.add_file(str(path.relative_to(root)), path, max_bytes)
     except OSError as exc:
-        bundle.lacks("logs and reports", exc)
+        bundle.note_missing("logs and reports", exc)
         return
     if "log/novacron.log" not in bundle.files:
         bundle.missing.setdefault("log/novacron.log", "not found; see journalctl -u novacron")
     try:
-        bundle.add("configuration.json", load_beside_node(args).redacted())
+        bundle.add("configuration.json", load_for_command(args).redacted())
     except NovaCronError as exc:
-        bundle.lacks("configuration.json", exc)
+        bundle.note_missing("configuration.json", exc)

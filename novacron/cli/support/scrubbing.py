@@ -16,7 +16,7 @@ _KEY = re.compile(
     r"-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[A-Za-z0-9+/=\s]|\\+[nr])*(?:-----END [A-Z ]*-----)?"
 )
 """Matches a PEM private key with real or escaped line breaks."""
-_FORMS = tuple(
+_SECRET_PATTERNS = tuple(
     re.compile(form, re.IGNORECASE)
     for form in (
         r"(://)[^/\s]+(?=@)",
@@ -37,7 +37,7 @@ def scrub(value: Any) -> Any:
     if not isinstance(value, str):
         return value
     text = _KEY.sub(MASK, mask(value))
-    for form in _FORMS:
+    for form in _SECRET_PATTERNS:
         text = form.sub(rf"\1{MASK}", text)
     return text
 
@@ -51,10 +51,10 @@ def scrub_file(text: str) -> str:
 
 
 def scrub_lines(text: str) -> str:
-    return "\n".join(map(_line, _KEY.sub(MASK, text).split("\n")))
+    return "\n".join(map(_scrub_line, _KEY.sub(MASK, text).split("\n")))
 
 
-def _line(line: str) -> str:
+def _scrub_line(line: str) -> str:
     try:
         return json.dumps(scrub(json.loads(line)))
     except (ValueError, RecursionError):

@@ -16,22 +16,22 @@ from pathlib import Path
 from typing import Any
 
 from novacron import locales, rights
-from novacron.cli.actions import add_node_action, part
-from novacron.cli.client import CHANGE_DEADLINE, NodeClient, NodeLacksError, client_for
+from novacron.cli.actions import add_node_action, quote_segment
+from novacron.cli.client import WRITE_TIMEOUT_SECONDS, NodeClient, ResourceMissingError, client_for
 from novacron.cli.context_file import LOCAL
-from novacron.cli.follower import Follower
+from novacron.cli.follower import RetryingClient
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.raw import check_output_is_open, write_fully
 from novacron.cli.output.tables import as_json, cell
-from novacron.cli.stored import ArgumentError, Subparsers, duration
+from novacron.cli.stored import ArgumentError, Subparsers, parse_duration
 from novacron.cli.streams import StreamBrokenError, run
 from novacron.errors import ApiError, NovaCronError
-from novacron.standard_streams import give_up_output
+from novacron.standard_streams import discard_stdout
 
 _KNOWN_HOSTS = "~/.ssh/known_hosts_novacron"
-_LOG = 1024 * 1024
-_MOMENT = 0.5
-_NOT_RUN = 125
+_LOG_BYTES = 1024 * 1024
+_SETTLE_SECONDS = 0.5
+_EXIT_NOT_RUN = 125
 """The exit status of ``exec`` when the command's own is unknown, as in Docker."""
 
 
@@ -61,7 +61,7 @@ def register(actions: Subparsers) -> None:
     screen.add_argument("name", metavar="NAME", help="VM name")
     screen.add_argument(
         "--port",
-        type=_port,
+        type=_parse_port,
         metavar="PORT",
         help="local port (default: the first free port from 5900)",
     )
@@ -106,7 +106,7 @@ def register(actions: Subparsers) -> None:
         ],
     )
     port.add_argument("name", metavar="NAME", help="VM name")
-    port.add_argument("port", type=_port, metavar="PORT", help="the guest's port")
+    port.add_argument("port", type=_parse_port, metavar="PORT", help="the guest's port")
 
     execute = add_node_action(
         actions,
@@ -124,13 +124,15 @@ def register(actions: Subparsers) -> None:
         {
             "0": "the command's own exit status, or:",
             "1": "",
-            str(_NOT_RUN): "the command did not run, or its result is unknown; see standard error",
+            str(
+                _EXIT_NOT_RUN
+            ): "the command did not run, or its result is unknown; see standard error",
         },
     )
     execute.add_argument(
         "-t",
         "--timeout",
-        type=duration,
+        type=parse_duration,
         default=60.0,
         metavar="TIME",
         help="command timeout: 90s, 10m (default: 60s)",
@@ -148,29 +150,29 @@ def register(actions: Subparsers) -> None:
     execute.set_defaults(parser=execute)
 
 
-def _port(text: str) -> int:
+def _parse_port(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= 65535:
         raise argparse.ArgumentTypeError(f"invalid port {text!r}: expected 1 to 65535")
     return int(text)
 
 
-def _say(text: str) -> None:
+def _notify(text: str) -> None:
     print(f"novacron: {cell(text)}", file=sys.stderr)
 
 
 def open_console(args: argparse.Namespace) -> int:
-    follower = Follower(args, _say)
+    follower = RetryingClient(args, _notify)
     if args.log:
-        answer = follower.client.get(f"vms/{part(args.name)}/log?bytes={_LOG}", "")
+        answer = follower.client.get(f"vms/{quote_segment(args.name)}/log?bytes={_LOG_BYTES}", "")
         if args.json:
             print(as_json(answer))
         else:
             _print_log(answer["text"])
         return 0
-    vm = follower.first(lambda: follower.client.get(f"vms/{part(args.name)}", ""))
+    vm = follower.first_call(lambda: follower.client.get(f"vms/{quote_segment(args.name)}", ""))
     from novacron.cli.vm.console import Transcript, show_console
 
-    name, path, person = cell(vm["name"]), f"vms/{part(vm['id'])}", sys.stdin.isatty()
+    name, path, interactive = cell(vm["name"]), f"vms/{quote_segment(vm['id'])}", sys.stdin.isatty()
     seen = Transcript()
 
     def session() -> int | None:
@@ -179,17 +181,17 @@ def open_console(args: argparse.Namespace) -> int:
     def state() -> Any:
         try:
             return follower.get(path)
-        except NodeLacksError:
+        except ResourceMissingError:
             return {"state": "deleted"}
 
     # A script cannot know what input or output a disconnect lost, so it does not reconnect.
-    while (status := follower.reopening(session, math.inf if person else 0)) is None:
+    while (status := follower.retry_stream(session, math.inf if interactive else 0)) is None:
         # QEMU has exited; give the node a moment to learn why.
-        time.sleep(_MOMENT)
+        time.sleep(_SETTLE_SECONDS)
         now = state()
         runs = now["state"] in ("running", "paused", "unresponsive")
         migrated = runs and now.get("node") != vm.get("node")
-        if runs and person:
+        if runs and interactive:
             # Unless the VM migrated, it has rebooted, and all its output is new.
             vm, seen = now, seen if migrated else Transcript()
             continue
@@ -220,7 +222,7 @@ def _print_log(text: str) -> None:
 
 def open_screen(args: argparse.Namespace) -> int:
     client = client_for(args)
-    vm = client.get(f"vms/{part(args.name)}", "")
+    vm = client.get(f"vms/{quote_segment(args.name)}", "")
     name = cell(vm["name"])
     if vm["display"] == "none":
         raise ArgumentError(
@@ -250,7 +252,7 @@ def open_screen(args: argparse.Namespace) -> int:
                 flush=True,
             )
         await serve_screen(
-            client, f"vms/{part(vm['id'])}/screen", f"the screen of {name}", listeners
+            client, f"vms/{quote_segment(vm['id'])}/screen", f"the screen of {name}", listeners
         )
 
     run(serve)
@@ -258,17 +260,20 @@ def open_screen(args: argparse.Namespace) -> int:
 
 
 def connect_port(args: argparse.Namespace) -> int:
-    from novacron.cli.vm.relays import relay_standard
+    from novacron.cli.vm.relays import relay_stdio
 
     check_output_is_open()
-    path, what = f"vms/{part(args.name)}/port/{args.port}", f"port {args.port} of {cell(args.name)}"
-    follower = Follower(args, _say)
+    path, what = (
+        f"vms/{quote_segment(args.name)}/port/{args.port}",
+        f"port {args.port} of {cell(args.name)}",
+    )
+    follower = RetryingClient(args, _notify)
     # A TCP connection cannot be resumed, so only opening it is retried.
-    follower.reopening(lambda: run(relay_standard, follower.client, path, what), 0)
+    follower.retry_stream(lambda: run(relay_stdio, follower.client, path, what), 0)
     return 0
 
 
-def _user_and_vm(client: NodeClient, given: str) -> tuple[str, Any]:
+def _resolve_ssh_target(client: NodeClient, given: str) -> tuple[str, Any]:
     """Resolve [USER@]NAME[@NODE] to a user and a VM.
 
     With one @ it means USER@NAME, unless no VM has that name and a node does.
@@ -276,22 +281,22 @@ def _user_and_vm(client: NodeClient, given: str) -> tuple[str, Any]:
     first, at, rest = given.partition("@")
     user, name = (first, rest) if at else ("", first)
     try:
-        return user, client.get(f"vms/{part(name)}", "")
+        return user, client.get(f"vms/{quote_segment(name)}", "")
     except ApiError:
         if not user or not any(node["name"] == name for node in client.get("nodes")["nodes"]):
             raise
-    return "", client.get(f"vms/{part(given)}", "")
+    return "", client.get(f"vms/{quote_segment(given)}", "")
 
 
 def run_ssh(args: argparse.Namespace) -> int:
-    arguments = _rest(args, short=False)
+    arguments = _parse_trailing_options(args, short=False)
     if shutil.which("ssh") is None:
         raise ArgumentError(
             "cannot run ssh",
             why="ssh is not installed",
             remedy="install an SSH client; on Debian and Ubuntu: apt install openssh-client",
         )
-    user, vm = _user_and_vm(client_for(args), args.name)
+    user, vm = _resolve_ssh_target(client_for(args), args.name)
     proxy = [sys.executable, "-m", "novacron", "vm", "port", vm["id"], "22", *node_arguments(args)]
     options = {
         "ProxyCommand": shlex.join(proxy).replace("%", "%%"),
@@ -301,17 +306,17 @@ def run_ssh(args: argparse.Namespace) -> int:
         "StrictHostKeyChecking": "accept-new",
         "ControlPath": "none",
         "LogLevel": "ERROR",
-        "User": user or args.user or login_of(vm),
+        "User": user or args.user or default_user(vm),
     }
     command = ["ssh", *(word for pair in options.items() for word in ("-o", "=".join(pair)))]
     sys.stdout.flush()
-    os.execvp("ssh", [*command, *_identities_behind_sudo(), vm["name"], *arguments])
+    os.execvp("ssh", [*command, *_sudo_identity_options(), vm["name"], *arguments])
 
 
 _SSH_KEYS = ("id_ed25519", "id_ecdsa", "id_rsa", "id_ed25519_sk", "id_ecdsa_sk")
 
 
-def _identities_behind_sudo() -> list[str]:
+def _sudo_identity_options() -> list[str]:
     """Return ssh ``-i`` options for the keys of the user who ran sudo.
 
     `sudo novacron vm create --ssh-key ~/.ssh/…` installed one of those. Naming any key disables
@@ -336,7 +341,7 @@ _OTHER_LOGINS = {
 }
 
 
-def login_of(vm: Mapping[str, Any]) -> str:
+def default_user(vm: Mapping[str, Any]) -> str:
     """Guess the user that cloud-init gives the SSH keys to, from the VM's image name."""
     image = str(vm.get("image") or "").lower()
     for name, user in (*_OTHER_LOGINS.items(), *((one, one) for one in _LOGINS)):
@@ -345,7 +350,7 @@ def login_of(vm: Mapping[str, Any]) -> str:
     return "root"
 
 
-def _rest(args: argparse.Namespace, *, short: bool) -> list[str]:
+def _parse_trailing_options(args: argparse.Namespace, *, short: bool) -> list[str]:
     """Parse novacron's own options after the VM name, and return the remaining arguments.
 
     Args:
@@ -387,7 +392,7 @@ def node_arguments(args: argparse.Namespace) -> list[str]:
 
 
 def run_command(args: argparse.Namespace) -> int:
-    command: Sequence[str] = _rest(args, short=True)
+    command: Sequence[str] = _parse_trailing_options(args, short=True)
     body: dict[str, Any] = {"timeout": args.timeout}
     if not args.json:
         body["encoding"] = "base64"
@@ -399,7 +404,7 @@ def run_command(args: argparse.Namespace) -> int:
                 remedy=f"put the command after the VM name: novacron vm exec {args.name} -- uname -a",
             )
         try:
-            body["command"] = [locales.typed_text(word) for word in command]
+            body["command"] = [locales.decode_argument(word) for word in command]
         except ValueError as exc:
             raise ArgumentError(
                 f"cannot run the command in {args.name}",
@@ -407,14 +412,18 @@ def run_command(args: argparse.Namespace) -> int:
                 remedy="pass such bytes on standard input",
             ) from None
         if not args.no_input and not sys.stdin.isatty():
-            body["input"] = _text() if args.json else b64encode(sys.stdin.buffer.read()).decode()
+            body["input"] = (
+                _read_stdin_text() if args.json else b64encode(sys.stdin.buffer.read()).decode()
+            )
         answer = client_for(args).post(
-            f"vms/{part(args.name)}/exec", body, deadline=args.timeout + CHANGE_DEADLINE
+            f"vms/{quote_segment(args.name)}/exec",
+            body,
+            timeout_seconds=args.timeout + WRITE_TIMEOUT_SECONDS,
         )
     except (ApiError, ArgumentError) as error:
         too_large = error.key == "api.max_request_bytes" and body.get("input")
         print_error(_input_too_large(args.name, error) if too_large else error)
-        return _NOT_RUN
+        return _EXIT_NOT_RUN
     # A reader that exits early (`| head`) must not hide the command's errors and status.
     try:
         if args.json:
@@ -423,7 +432,7 @@ def run_command(args: argparse.Namespace) -> int:
             write_fully(sys.stdout.buffer, b64decode(answer["stdout"]))
         sys.stdout.flush()
     except BrokenPipeError:
-        give_up_output()
+        discard_stdout()
     if not args.json:
         with suppress(BrokenPipeError):
             write_fully(sys.stderr.buffer, b64decode(answer["stderr"]))
@@ -431,7 +440,7 @@ def run_command(args: argparse.Namespace) -> int:
     if answer["truncated"]:
         # Only a node of an earlier release returns part of an output.
         print("novacron: the output is incomplete: the node truncated it", file=sys.stderr)
-        return _NOT_RUN
+        return _EXIT_NOT_RUN
     status: int = answer["exit_code"]
     return status
 
@@ -445,7 +454,7 @@ def _input_too_large(name: str, refusal: NovaCronError) -> ArgumentError:
     )
 
 
-def _text() -> str:
+def _read_stdin_text() -> str:
     try:
         return sys.stdin.buffer.read().decode()
     except UnicodeDecodeError as exc:

@@ -12,18 +12,18 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from novacron import rights
-from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, part
-from novacron.cli.output.progress import size
+from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, quote_segment
+from novacron.cli.output.progress import format_size
 from novacron.cli.output.raw import check_output_is_open, write_fully
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.storage.upload import upload
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.cli.streams import StreamBrokenError, open_stream, run
-from novacron.cli.task_progress import Work
-from novacron.cli.vm.arguments import name
-from novacron.standard_streams import give_up_output
+from novacron.cli.task_progress import TaskRunner
+from novacron.cli.vm.arguments import parse_name
+from novacron.standard_streams import discard_stdout
 
-_MOST_RESTARTS = 3
+_MAX_RESTARTS = 3
 """How often an export to a file restarts after a disconnect."""
 
 
@@ -51,7 +51,7 @@ def register(actions: Subparsers) -> None:
     )
     bring.add_argument("file", metavar="FILE", help="local file")
     bring.add_argument(
-        "--name", type=name, metavar="NAME", help="VM name (default: the original name)"
+        "--name", type=parse_name, metavar="NAME", help="VM name (default: the original name)"
     )
     bring.add_argument("--pool", metavar="POOL", help="storage pool for its disks (default: local)")
     add_task_options(bring)
@@ -59,12 +59,14 @@ def register(actions: Subparsers) -> None:
 
 def export_vm(args: argparse.Namespace) -> int:
     args.no_wait = False
-    with Work(args) as work:
-        vm = work.follower.first(lambda: work.client.get(f"vms/{part(args.name)}", ""))
+    with TaskRunner(args) as work:
+        vm = work.follower.first_call(
+            lambda: work.client.get(f"vms/{quote_segment(args.name)}", "")
+        )
         if args.file == "-":
             _export_to_output(work, vm)
             return 0
-        path = _target(args, vm)
+        path = _export_path(args, vm)
         try:
             length, digest = _export_to_file(work, vm, path)
         except OSError as exc:
@@ -76,19 +78,19 @@ def export_vm(args: argparse.Namespace) -> int:
     if args.json:
         print(as_json({"file": str(path), "size_bytes": length, "sha256": digest}))
     elif not args.quiet:
-        print(f"exported {cell(vm['name'])} to {path} ({size(length)})")
+        print(f"exported {cell(vm['name'])} to {path} ({format_size(length)})")
     return 0
 
 
-def _export_to_output(work: Work, vm: Mapping[str, Any]) -> None:
+def _export_to_output(work: TaskRunner, vm: Mapping[str, Any]) -> None:
     check_output_is_open()
     try:
         # Output cannot be rewound, so a disconnect is fatal.
-        work.follower.reopening(lambda: run(_export, work, vm, sys.stdout.buffer), 0)
+        work.follower.retry_stream(lambda: run(_export, work, vm, sys.stdout.buffer), 0)
         sys.stdout.flush()
     except BrokenPipeError as exc:
         # Unlike a truncated table, a truncated archive is useless.
-        give_up_output()
+        discard_stdout()
         raise StreamBrokenError(
             f"the export of {vm['name']} is incomplete",
             why="the program reading standard output exited early",
@@ -96,16 +98,16 @@ def _export_to_output(work: Work, vm: Mapping[str, Any]) -> None:
         ) from exc
 
 
-def _export_to_file(work: Work, vm: Mapping[str, Any], path: Path) -> tuple[int, str]:
+def _export_to_file(work: TaskRunner, vm: Mapping[str, Any], path: Path) -> tuple[int, str]:
     # Write beside the target for an atomic rename; remove the file on failure.
     with (
-        rights.writing(path),
+        rights.as_writer(path),
         tempfile.NamedTemporaryFile(
             dir=path.parent, prefix=f".{path.name}.", suffix=".part", delete=False
         ) as file,
     ):
 
-        def from_the_start() -> tuple[int, str]:
+        def restart_export() -> tuple[int, str]:
             # The disks keep changing, so an export cannot be resumed.
             file.seek(0)
             file.truncate()
@@ -113,7 +115,7 @@ def _export_to_file(work: Work, vm: Mapping[str, Any], path: Path) -> tuple[int,
 
         part_path = Path(file.name)
         try:
-            written = work.follower.reopening(from_the_start, _MOST_RESTARTS)
+            written = work.follower.retry_stream(restart_export, _MAX_RESTARTS)
             file.flush()
             os.fsync(file.fileno())
             part_path.chmod(0o600)
@@ -124,7 +126,7 @@ def _export_to_file(work: Work, vm: Mapping[str, Any], path: Path) -> tuple[int,
     return written
 
 
-def _target(args: argparse.Namespace, vm: Mapping[str, Any]) -> Path:
+def _export_path(args: argparse.Namespace, vm: Mapping[str, Any]) -> Path:
     path = Path(args.file).expanduser()
     if path.is_dir():
         path /= f"{vm['name']}.tar"
@@ -142,11 +144,11 @@ def _target(args: argparse.Namespace, vm: Mapping[str, Any]) -> Path:
     return path
 
 
-async def _export(work: Work, vm: Mapping[str, Any], file: BinaryIO) -> tuple[int, str]:
+async def _export(work: TaskRunner, vm: Mapping[str, Any], file: BinaryIO) -> tuple[int, str]:
     """Stream a VM's export into *file*; return its length and SHA-256."""
     import trio
 
-    path, name = f"vms/{part(vm['id'])}/export", vm["name"]
+    path, name = f"vms/{quote_segment(vm['id'])}/export", vm["name"]
     found, length = hashlib.sha256(), 0
     async with open_stream(work.client, path, f"the export of {name}") as stream:
         while True:
@@ -155,7 +157,7 @@ async def _export(work: Work, vm: Mapping[str, Any], file: BinaryIO) -> tuple[in
                 found.update(message)
                 await trio.to_thread.run_sync(write_fully, file, message)
                 length += len(message)
-                work.advance.show(f"exporting {name}: {size(length)}")
+                work.progress.show(f"exporting {name}: {format_size(length)}")
             elif message is None or "end" in message:
                 break
     digest = found.hexdigest()
@@ -169,9 +171,9 @@ async def _export(work: Work, vm: Mapping[str, Any], file: BinaryIO) -> tuple[in
 
 
 def import_vm(args: argparse.Namespace) -> int:
-    with Work(args) as work:
+    with TaskRunner(args) as work:
         task = upload(work, "vms/import", {"name": args.name, "pool": args.pool}, args.file)
-        return work.carry_out(
+        return work.run(
             [lambda client: {"task": task}],
             lambda task: (
                 f"imported {cell(task['subject'])}; start it with `novacron vm start {cell(task['subject'])}`"

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from novacron import rights
 from novacron.cli.storage.upload import REFERENCE
 from novacron.cli.stored import ArgumentError
-from novacron.text import seconds
+from novacron.text import parse_duration
 from novacron.units import MIB
 from novacron.vm.settings import MAX_REPLICATION_INTERVAL_SECONDS, NAME_PATTERN
 
@@ -23,17 +23,17 @@ _PUBLISH = re.compile(
 )
 _PUBLISH_EXAMPLES = "use HOST:GUEST, for example 8080:80, 0.0.0.0:8080:80 or 5353:53/udp"
 _KEY = re.compile(r"(?:ssh|ecdsa|sk)-\S+\s")
-_LONGEST = 4 * MIB
+_MAX_FILE_BYTES = 4 * MIB
 
 
-def publish(text: str) -> list[dict[str, Any]]:
+def parse_ports(text: str) -> list[dict[str, Any]]:
     """Parse a list of published ports, such as ``8080:80,[::1]:53:53/udp``, or ``none``."""
     if text.strip().lower() == "none":
         return []
-    return [_published(one) for one in re.split(r"[,;\s]+", text.strip(" ,;"))]
+    return [_parse_port_mapping(one) for one in re.split(r"[,;\s]+", text.strip(" ,;"))]
 
 
-def _published(text: str) -> dict[str, Any]:
+def _parse_port_mapping(text: str) -> dict[str, Any]:
     match = _PUBLISH.fullmatch(text)
     if match is None:
         hint = _PUBLISH_EXAMPLES
@@ -51,13 +51,13 @@ def _published(text: str) -> dict[str, Any]:
             )
     return {
         "protocol": protocol,
-        "host_address": _address(text, match["address"]),
+        "host_address": _parse_host_address(text, match["address"]),
         "host_port": host,
         "guest_port": guest,
     }
 
 
-def _address(text: str, address: str | None) -> str:
+def _parse_host_address(text: str, address: str | None) -> str:
     if not address or address == "localhost":
         return "127.0.0.1"
     if address == "*":
@@ -70,7 +70,7 @@ def _address(text: str, address: str | None) -> str:
         ) from None
 
 
-def ready(text: str) -> str:
+def parse_ready(text: str) -> str:
     """Parse a readiness condition: ``started``, ``agent`` or ``tcp:PORT``."""
     typed = text.strip().lower()
     if typed in ("started", "agent"):
@@ -81,11 +81,11 @@ def ready(text: str) -> str:
     return typed
 
 
-def interval(text: str) -> int:
+def parse_interval(text: str) -> int:
     """Parse a replication interval such as ``5m`` into seconds; ``off`` is 0."""
     if text.strip().lower() in ("off", "no", "none", "never", "0"):
         return 0
-    found = seconds(text)
+    found = parse_duration(text)
     if found is None or not 1 <= found <= MAX_REPLICATION_INTERVAL_SECONDS:
         raise argparse.ArgumentTypeError(
             f"{text!r}: expected a duration from 1s to 7d, for example 5m, or off"
@@ -93,7 +93,7 @@ def interval(text: str) -> int:
     return round(found)
 
 
-def name(text: str) -> str:
+def parse_name(text: str) -> str:
     """Validate the name of a new VM, disk, snapshot or image."""
     if re.fullmatch(NAME_PATTERN, text):
         return text
@@ -104,7 +104,7 @@ def name(text: str) -> str:
     )
 
 
-def image_name(text: str) -> str:
+def parse_image_name(text: str) -> str:
     """Validate a reference to an existing image."""
     if re.fullmatch(REFERENCE, text):
         return text
@@ -121,13 +121,13 @@ def read_keys(text: str) -> list[str]:
     from novacron.vm.cloud_init.ssh_keys import read_ssh_key
 
     if _KEY.match(text.strip()):
-        return list(_judged(text.strip().partition(" ")[0], lambda: read_ssh_key(text)))
+        return list(_with_source(text.strip().partition(" ")[0], lambda: read_ssh_key(text)))
     path = Path(text).expanduser()
     content = read_file(path, "the SSH key")
     public = path.with_name(f"{path.name}.pub")
     if b"PRIVATE KEY" in content[:4096] and public.is_file():
         content = read_file(public, "the SSH key")
-    return list(_judged(text, lambda: read_ssh_key(content)))
+    return list(_with_source(text, lambda: read_ssh_key(content)))
 
 
 def read_user_data(text: str) -> str:
@@ -135,10 +135,10 @@ def read_user_data(text: str) -> str:
     from novacron.vm.cloud_init.seed import check_user_data
 
     content = read_file(Path(text).expanduser(), "the user data")
-    return _judged(text, lambda: check_user_data(content))
+    return _with_source(text, lambda: check_user_data(content))
 
 
-def _judged(place: str, read: Callable[[], T]) -> T:
+def _with_source(place: str, read: Callable[[], T]) -> T:
     """Call *read*, converting a validation error to an ArgumentError that names *place*."""
     from novacron.vm.errors import VmInvalidError
 
@@ -151,18 +151,18 @@ def _judged(place: str, read: Callable[[], T]) -> T:
 def read_file(path: Path, what: str) -> bytes:
     """Read a small file given in an option. Raises ArgumentError if unreadable or too large."""
     try:
-        with rights.reading(path), path.open("rb") as file:
-            content = file.read(_LONGEST + 1)
+        with rights.as_reader(path), path.open("rb") as file:
+            content = file.read(_MAX_FILE_BYTES + 1)
     except OSError as exc:
         why = "no such file" if isinstance(exc, FileNotFoundError) else exc.strerror or ""
     else:
-        if len(content) <= _LONGEST:
+        if len(content) <= _MAX_FILE_BYTES:
             return content
-        why = f"the file exceeds {_LONGEST // MIB} MiB"
+        why = f"the file exceeds {_MAX_FILE_BYTES // MIB} MiB"
     raise ArgumentError(f"cannot read {what} {path}", why=why, remedy="check the path")
 
 
-def label(text: str) -> tuple[str, str]:
+def parse_label(text: str) -> tuple[str, str]:
     """Parse a label such as ``rack=2`` into its name and value."""
     name, equals, value = text.partition("=")
     if not (name.strip() and equals):

@@ -11,7 +11,7 @@ import trio
 from novacron.cli.client import NodeClient
 from novacron.cli.standard_streams import read_input, write_output
 from novacron.cli.streams import open_stream
-from novacron.cli.vm.terminal import Modes, Raw, split_at_leave
+from novacron.cli.vm.terminal import RawMode, TerminalModes, split_at_detach
 
 INPUT, OUTPUT = 0, 1
 _TAIL_BYTES = 4096
@@ -45,53 +45,53 @@ async def show_console(client: NodeClient, path: str, name: str, seen: Transcrip
 
     Return the exit status, or None if the node closed the console. The terminal is restored.
     """
-    modes = Modes()
-    left = False
-    ended = 0
+    modes = TerminalModes()
+    detached = False
+    exit_status = 0
     resumes = bool(seen.tail)
     if resumes:
         path += f"?replay={_REPLAY_BYTES}"
     async with open_stream(client, path, f"the console of {name}") as stream:
         if os.isatty(INPUT):
             print(f"console of {name}: press Enter for a prompt, Ctrl-] to detach", file=sys.stderr)
-        with Raw(INPUT) as raw:
+        with RawMode(INPUT) as raw:
             try:
                 async with trio.open_nursery() as nursery:
 
-                    async def pass_on() -> None:
-                        nonlocal left
+                    async def forward_input() -> None:
+                        nonlocal detached
                         while typed := await read_input(INPUT):
-                            keys, left = (
-                                split_at_leave(typed) if os.isatty(INPUT) else (typed, False)
+                            keys, detached = (
+                                split_at_detach(typed) if os.isatty(INPUT) else (typed, False)
                             )
                             if keys:
                                 await stream.send(keys)
-                            if left:
+                            if detached:
                                 nursery.cancel_scope.cancel()
                                 return
 
-                    async def obey() -> None:
-                        nonlocal ended
+                    async def handle_signals() -> None:
+                        nonlocal exit_status
                         numbers = (signal.SIGTERM, signal.SIGHUP, signal.SIGCONT)
                         with trio.open_signal_receiver(*numbers) as signals:
                             async for number in signals:
                                 if number == signal.SIGCONT:
-                                    raw.set()
+                                    raw.enable()
                                     continue
-                                ended = 128 + number
+                                exit_status = 128 + number
                                 nursery.cancel_scope.cancel()
 
-                    nursery.start_soon(pass_on)
-                    nursery.start_soon(obey)
+                    nursery.start_soon(forward_input)
+                    nursery.start_soon(handle_signals)
                     while (shown := await stream.receive()) is not None:
                         if isinstance(shown, bytes):
                             if resumes:
                                 shown, resumes = seen.unseen(shown), False
                             seen.add(shown)
-                            modes.follow(shown)
+                            modes.track(shown)
                             await write_output(OUTPUT, shown)
                     nursery.cancel_scope.cancel()
             finally:
                 if os.isatty(OUTPUT):
-                    os.write(OUTPUT, modes.undo() + b"\r\n")
-    return ended if left or ended else None
+                    os.write(OUTPUT, modes.reset_sequences() + b"\r\n")
+    return exit_status if detached or exit_status else None

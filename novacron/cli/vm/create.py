@@ -9,23 +9,23 @@ from typing import Any
 
 from novacron.address import join_address
 from novacron.cli import sizes
-from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, part
+from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, quote_segment
 from novacron.cli.client import client_for
 from novacron.cli.output.tables import as_json, cell
-from novacron.cli.storage.upload import image_for
+from novacron.cli.storage.upload import resolve_image
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.task_progress import Task, Work
+from novacron.cli.task_progress import Task, TaskRunner
 from novacron.cli.vm.arguments import (
-    image_name,
-    name,
-    publish,
+    parse_image_name,
+    parse_name,
+    parse_ports,
     read_keys,
     read_user_data,
 )
 from novacron.cli.vm.placement import show_placement
 from novacron.cli.vm.setting_options import add_options, given_settings
 
-_INSTALLATION_DISK = "20G"
+_DEFAULT_ISO_DISK_SIZE = "20G"
 
 
 def register(actions: Subparsers) -> None:
@@ -57,9 +57,11 @@ def register(actions: Subparsers) -> None:
             ),
         ],
     )
-    create.add_argument("name", type=name, metavar="NAME", help="VM name and guest host name")
+    create.add_argument("name", type=parse_name, metavar="NAME", help="VM name and guest host name")
     start = create.add_argument_group("boot source")
-    start.add_argument("--image", type=image_name, metavar="IMAGE", help="disk image to clone")
+    start.add_argument(
+        "--image", type=parse_image_name, metavar="IMAGE", help="disk image to clone"
+    )
     start.add_argument(
         "--iso",
         metavar="FILE|IMAGE",
@@ -70,12 +72,12 @@ def register(actions: Subparsers) -> None:
     start.add_argument("--uefi", action="store_true", help="boot with UEFI instead of BIOS")
 
     hardware = create.add_argument_group("hardware")
-    _add_hardware(hardware)
+    _add_hardware_options(hardware)
     hardware.add_argument(
         "--disk",
-        type=_disk_or_none,
+        type=_parse_disk_or_none,
         metavar="SIZE",
-        help=f"root disk size, for example 20G, or none (default: the image's size; {_INSTALLATION_DISK} with --iso)",
+        help=f"root disk size, for example 20G, or none (default: the image's size; {_DEFAULT_ISO_DISK_SIZE} with --iso)",
     )
     hardware.add_argument(
         "--pool", metavar="POOL", help="storage pool for the disks (see `novacron pool`)"
@@ -117,7 +119,7 @@ def register(actions: Subparsers) -> None:
         [("novacron vm clone web web-2 --start", "clone and start")],
     )
     clone.add_argument("name", metavar="NAME", help="VM name")
-    clone.add_argument("new", type=name, metavar="NEW", help="name of the clone")
+    clone.add_argument("new", type=parse_name, metavar="NEW", help="name of the clone")
     clone.add_argument(
         "--snapshot", metavar="SNAPSHOT", help="clone this snapshot, not the current state"
     )
@@ -139,7 +141,7 @@ def register(actions: Subparsers) -> None:
         ],
     )
     edit.add_argument("name", metavar="NAME", help="VM name")
-    _add_hardware(edit)
+    _add_hardware_options(edit)
     edit.add_argument("--eject", action="store_true", help="eject the ISO")
     add_options(edit.add_argument_group("placement, from the next migration"), "placement")
     add_options(edit.add_argument_group("policy"), "policy")
@@ -154,7 +156,7 @@ def register(actions: Subparsers) -> None:
         [("novacron vm rename web web-old", "free the name web")],
     )
     rename.add_argument("name", metavar="OLD", help="current name")
-    rename.add_argument("new", type=name, metavar="NEW", help="new name")
+    rename.add_argument("new", type=parse_name, metavar="NEW", help="new name")
     add_quiet_option(rename)
 
     release = add_node_action(
@@ -165,23 +167,23 @@ def register(actions: Subparsers) -> None:
         "Release the name of a VM on an unreachable node, so that another VM can use it. Nothing is\ndeleted. If the old VM returns, both have the name: use NAME@NODE, and rename one.",
         [("novacron vm release-name web", "before web is imported from a backup")],
     )
-    release.add_argument("name", type=name, metavar="NAME", help="VM name")
+    release.add_argument("name", type=parse_name, metavar="NAME", help="VM name")
     add_quiet_option(release)
 
 
-def _add_hardware(parser: argparse._ActionsContainer) -> None:
+def _add_hardware_options(parser: argparse._ActionsContainer) -> None:
     add_options(parser, "hardware")
     parser.add_argument(
         "--publish",
         action="append",
-        type=publish,
+        type=parse_ports,
         metavar="[ADDRESS:]HOST:GUEST[/udp]",
         help="forward a host port to a guest port, on loopback unless ADDRESS is given (repeatable); none for no ports",
     )
 
 
-def _disk_or_none(text: str) -> int:
-    return 0 if text.strip().lower() in ("none", "0") else sizes.disk(text)
+def _parse_disk_or_none(text: str) -> int:
+    return 0 if text.strip().lower() in ("none", "0") else sizes.parse_disk_size(text)
 
 
 def create_vm(args: argparse.Namespace) -> int:
@@ -199,8 +201,8 @@ def create_vm(args: argparse.Namespace) -> int:
         )
     disk = args.disk
     if disk is None and args.iso and not args.image:
-        disk = sizes.disk(_INSTALLATION_DISK)
-    body = _common(args) | {
+        disk = sizes.parse_disk_size(_DEFAULT_ISO_DISK_SIZE)
+    body = _shared_fields(args) | {
         "name": args.name,
         "image": args.image,
         "disk_bytes": disk or None,
@@ -211,50 +213,52 @@ def create_vm(args: argparse.Namespace) -> int:
         "user_data": read_user_data(args.user_data) if args.user_data else None,
         "start": not args.no_start,
     }
-    with Work(args) as work:
+    with TaskRunner(args) as work:
         for option, kind in (("kernel", "boot"), ("initrd", "boot"), ("iso", "iso")):
             if given := getattr(args, option, None):
-                body[option] = image_for(work, given, kind)
+                body[option] = resolve_image(work, given, kind)
         if args.dry_run:
-            return show_placement(args, work.client.post("vms/plan", _given(body)))
-        return work.carry_out(
-            [lambda client: client.post("vms", _given(body))], partial(_created, work)
+            return show_placement(args, work.client.post("vms/plan", _drop_unset(body)))
+        return work.run(
+            [lambda client: client.post("vms", _drop_unset(body))], partial(_format_created, work)
         )
 
 
-def _common(args: argparse.Namespace) -> dict[str, Any]:
+def _shared_fields(args: argparse.Namespace) -> dict[str, Any]:
     """Return the request fields that ``create`` and ``edit`` share."""
     ports = None if args.publish is None else [one for some in args.publish for one in some]
     return given_settings(args) | {"publish": ports}
 
 
-def _given(body: Mapping[str, Any]) -> dict[str, Any]:
+def _drop_unset(body: Mapping[str, Any]) -> dict[str, Any]:
     """Drop the request fields that are None, so that the node uses its defaults."""
     return {name: value for name, value in body.items() if value is not None}
 
 
-def _created(work: Work, task: Task) -> str:
+def _format_created(work: TaskRunner, task: Task) -> str:
     """Format the result line for a new VM: its node, its ports and how to connect."""
     # Prefer the id: a partitioned node may have a VM of the same name.
     created = (task.get("result") or {}).get("vm") or {}
-    vm = work.follower.get(f"vms/{part(created.get('id') or task['subject'])}", "")
+    vm = work.follower.get(f"vms/{quote_segment(created.get('id') or task['subject'])}", "")
     shown = cell(vm["name"])
     # Older releases do not report the node.
     several = vm.get("node") and (work.client.node or len(work.follower.get("nodes")["nodes"]) > 1)
     place = f" on {cell(vm['node'])}" if several else ""
     if vm["state"] == "stopped":
         return f"created {shown}{place}; start it with `novacron vm start {shown}`"
-    look = "console" if vm["display"] == "none" else "screen"
-    return f"{shown} is running{place}{published(vm)}; connect with `novacron vm {look} {shown}`"
+    viewer = "console" if vm["display"] == "none" else "screen"
+    return (
+        f"{shown} is running{place}{format_ports(vm)}; connect with `novacron vm {viewer} {shown}`"
+    )
 
 
-def published(vm: Mapping[str, Any]) -> str:
+def format_ports(vm: Mapping[str, Any]) -> str:
     """Format a VM's published ports as `` at 127.0.0.1:8080 -> 80``, or "" if it has none."""
-    places = ", ".join(map(port_text, vm.get("publish") or ()))
+    places = ", ".join(map(format_port, vm.get("publish") or ()))
     return f" at {places}" if places else ""
 
 
-def port_text(one: Mapping[str, Any]) -> str:
+def format_port(one: Mapping[str, Any]) -> str:
     """Format a published port as ``127.0.0.1:8080 -> 80``."""
     address = join_address(cell(one["host_address"]), one["host_port"])
     suffix = "/udp" if one["protocol"] == "udp" else ""
@@ -262,16 +266,16 @@ def port_text(one: Mapping[str, Any]) -> str:
 
 
 def clone_vm(args: argparse.Namespace) -> int:
-    body = _given({"name": args.new, "snapshot": args.snapshot, "start": args.start})
-    with Work(args) as work:
-        return work.carry_out(
-            [lambda client: client.post(f"vms/{part(args.name)}/clone", body)],
-            partial(_created, work),
+    body = _drop_unset({"name": args.new, "snapshot": args.snapshot, "start": args.start})
+    with TaskRunner(args) as work:
+        return work.run(
+            [lambda client: client.post(f"vms/{quote_segment(args.name)}/clone", body)],
+            partial(_format_created, work),
         )
 
 
 def edit_vm(args: argparse.Namespace) -> int:
-    body = _given(_common(args))
+    body = _drop_unset(_shared_fields(args))
     if args.eject:
         body["eject"] = True
     if not body:
@@ -280,7 +284,7 @@ def edit_vm(args: argparse.Namespace) -> int:
             why="no changes were given",
             remedy="see `novacron vm edit --help`; for example --memory 4G",
         )
-    vm = client_for(args).patch(f"vms/{part(args.name)}", body)
+    vm = client_for(args).patch(f"vms/{quote_segment(args.name)}", body)
     if args.json:
         print(as_json(vm))
     elif not args.quiet:
@@ -291,7 +295,7 @@ def edit_vm(args: argparse.Namespace) -> int:
 
 
 def rename_vm(args: argparse.Namespace) -> int:
-    vm = client_for(args).patch(f"vms/{part(args.name)}", {"name": args.new})
+    vm = client_for(args).patch(f"vms/{quote_segment(args.name)}", {"name": args.new})
     if args.json:
         print(as_json(vm))
     elif not args.quiet:
@@ -300,7 +304,7 @@ def rename_vm(args: argparse.Namespace) -> int:
 
 
 def release_name(args: argparse.Namespace) -> int:
-    released = client_for(args).delete(f"cluster/vm-names/{part(args.name)}")
+    released = client_for(args).delete(f"cluster/vm-names/{quote_segment(args.name)}")
     if args.json:
         print(as_json(released))
     elif not args.quiet:

@@ -11,14 +11,14 @@ from novacron.cli.actions import (
     add_node_action,
     add_shared_options,
     add_task_options,
-    part,
+    quote_segment,
 )
 from novacron.cli.client import NodeClient, NodeRefusedError
-from novacron.cli.output.progress import size
+from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.task_progress import Work, with_notes
-from novacron.cli.vm.arguments import name
+from novacron.cli.task_progress import TaskRunner, with_notes
+from novacron.cli.vm.arguments import parse_name
 
 
 def register(actions: Subparsers) -> None:
@@ -40,9 +40,9 @@ def register(actions: Subparsers) -> None:
         "Add an empty disk. The guest sees its name as the serial number: /dev/disk/by-id/virtio-NAME.",
         [("novacron vm disk add web data 100G", "100 GiB, thin-provisioned")],
     )
-    _add_names(add, new=True)
+    _add_disk_arguments(add, new=True)
     add.add_argument(
-        "size", type=sizes.disk, metavar="SIZE", help=f"for example 100G; {sizes.HELP}"
+        "size", type=sizes.parse_disk_size, metavar="SIZE", help=f"for example 100G; {sizes.HELP}"
     )
     add.add_argument("--pool", metavar="POOL", help="storage pool (default: the VM's pool)")
 
@@ -57,9 +57,9 @@ def register(actions: Subparsers) -> None:
             ("novacron vm disk resize web root +10G", "by 10 GiB"),
         ],
     )
-    _add_names(resize, new=False)
+    _add_disk_arguments(resize, new=False)
     resize.add_argument(
-        "size", type=_growth, metavar="SIZE", help="new size (40G) or increase (+10G)"
+        "size", type=_parse_resize, metavar="SIZE", help="new size (40G) or increase (+10G)"
     )
 
     remove = add_node_action(
@@ -70,59 +70,63 @@ def register(actions: Subparsers) -> None:
         "Remove a disk and move it to the trash. `novacron trash purge` frees the space immediately.",
         [("novacron vm disk remove web data", "undo with `novacron trash restore`")],
     )
-    _add_names(remove, new=False)
+    _add_disk_arguments(remove, new=False)
     add_shared_options(disk)
 
 
-def _add_names(parser: argparse.ArgumentParser, *, new: bool) -> None:
+def _add_disk_arguments(parser: argparse.ArgumentParser, *, new: bool) -> None:
     parser.add_argument("name", metavar="NAME", help="VM name")
     if new:
-        parser.add_argument("disk", type=name, metavar="DISK", help="disk name")
+        parser.add_argument("disk", type=parse_name, metavar="DISK", help="disk name")
     else:
         parser.add_argument("disk", metavar="DISK", help="disk name; the first disk is root")
     add_task_options(parser)
 
 
-def _growth(text: str) -> tuple[bool, int]:
+def _parse_resize(text: str) -> tuple[bool, int]:
     """Parse ``40G`` or ``+10G`` into whether the size is relative, and the bytes."""
     typed = text.strip()
-    return typed.startswith("+"), sizes.disk(typed.removeprefix("+"))
+    return typed.startswith("+"), sizes.parse_disk_size(typed.removeprefix("+"))
 
 
 def add_disk(args: argparse.Namespace) -> int:
     body = {"name": args.disk, "size_bytes": args.size}
     if args.pool:
         body["pool"] = args.pool
-    with Work(args) as work:
-        return work.carry_out(
-            [lambda client: client.post(f"vms/{part(args.name)}/disks", body)],
-            lambda task: f"added disk {args.disk} ({size(args.size)}) to {cell(task['subject'])}",
+    with TaskRunner(args) as work:
+        return work.run(
+            [lambda client: client.post(f"vms/{quote_segment(args.name)}/disks", body)],
+            lambda task: (
+                f"added disk {args.disk} ({format_size(args.size)}) to {cell(task['subject'])}"
+            ),
         )
 
 
 def resize_disk(args: argparse.Namespace) -> int:
-    more, wanted = args.size
+    is_relative, size_bytes = args.size
 
     def start(client: NodeClient) -> Any:
-        path = f"vms/{part(args.name)}/disks/{part(args.disk)}"
-        if not more:
-            return client.patch(path, {"size_bytes": wanted})
+        path = f"vms/{quote_segment(args.name)}/disks/{quote_segment(args.disk)}"
+        if not is_relative:
+            return client.patch(path, {"size_bytes": size_bytes})
         try:
-            return client.patch(path, {"grow_bytes": wanted})
+            return client.patch(path, {"grow_bytes": size_bytes})
         except NodeRefusedError as refusal:
             if "grow_bytes" not in str(refusal):
                 raise
             # Older nodes accept only an absolute size.
-            return client.patch(path, {"size_bytes": wanted + _size_now(client, args)})
+            return client.patch(
+                path, {"size_bytes": size_bytes + _current_disk_bytes(client, args)}
+            )
 
-    with Work(args) as work:
-        return work.carry_out(
+    with TaskRunner(args) as work:
+        return work.run(
             [start], lambda task: f"resized disk {cell(args.disk)} of {cell(task['subject'])}"
         )
 
 
-def _size_now(client: NodeClient, args: argparse.Namespace) -> int:
-    disks = client.get(f"vms/{part(args.name)}", "")["disks"]
+def _current_disk_bytes(client: NodeClient, args: argparse.Namespace) -> int:
+    disks = client.get(f"vms/{quote_segment(args.name)}", "")["disks"]
     for disk in disks:
         if disk["name"] == args.disk:
             return int(disk["size_bytes"])
@@ -135,9 +139,9 @@ def _size_now(client: NodeClient, args: argparse.Namespace) -> int:
 
 
 def remove_disk(args: argparse.Namespace) -> int:
-    path = f"vms/{part(args.name)}/disks/{part(args.disk)}"
-    with Work(args) as work:
-        return work.carry_out(
+    path = f"vms/{quote_segment(args.name)}/disks/{quote_segment(args.disk)}"
+    with TaskRunner(args) as work:
+        return work.run(
             [lambda client: client.delete(path)],
             lambda task: with_notes(
                 f"removed disk {cell(args.disk)} from {cell(task['subject'])}", task

@@ -8,15 +8,15 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any
 
-from novacron.cli.actions import add_node_action, add_task_options, part
+from novacron.cli.actions import add_node_action, add_task_options, quote_segment
 from novacron.cli.client import NodeClient, client_for
-from novacron.cli.dwcp.transfer_arguments import rate
-from novacron.cli.output.progress import seconds, size, span
+from novacron.cli.dwcp.transfer_arguments import parse_rate
+from novacron.cli.output.progress import format_estimate, format_seconds, format_size
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers
-from novacron.cli.task_progress import ENDED, FAILED, Task, Work
-from novacron.cli.times import coming
-from novacron.text import seconds as seconds_of
+from novacron.cli.task_progress import ENDED, EXIT_FAILED, Task, TaskRunner
+from novacron.cli.times import parse_future_time
+from novacron.text import parse_duration as seconds_of
 
 
 def register(actions: Subparsers) -> None:
@@ -43,27 +43,27 @@ def register(actions: Subparsers) -> None:
     )
     migrate.add_argument(
         "--max-downtime",
-        type=standstill,
+        type=parse_downtime,
         default=None,
         metavar="TIME",
         help="maximum downtime: 100ms, 1s (default: 300ms)",
     )
     migrate.add_argument(
         "--limit",
-        type=rate,
+        type=parse_rate,
         default=None,
         metavar="RATE",
         help="rate limit for copying memory: 1G, 800Mbit",
     )
     migrate.add_argument(
         "--by",
-        type=coming,
+        type=parse_future_time,
         metavar="TIME",
         help="deadline: 18:00, 10m; other traffic on the link is throttled to meet it",
     )
     migrate.add_argument(
         "--floor",
-        type=rate,
+        type=parse_rate,
         metavar="RATE",
         help="minimum bandwidth to reserve for each migration: 20M, 200Mbit",
     )
@@ -72,7 +72,7 @@ def register(actions: Subparsers) -> None:
     add_task_options(migrate)
 
 
-def standstill(text: str) -> float:
+def parse_downtime(text: str) -> float:
     """Parse a maximum downtime such as ``100ms`` or ``1.5s`` into seconds."""
     found = seconds_of(text.strip())
     if found is None or not 0.001 <= found <= 60:
@@ -93,81 +93,88 @@ def migrate_vms(args: argparse.Namespace) -> int:
     body = {"to": args.to, "offline": args.offline}
     body |= {name: value for name, value in options.items() if value is not None}
     if args.dry_run:
-        return _plan(args, body)
+        return _dry_run(args, body)
 
     def start(name: str, client: NodeClient) -> Any:
-        return client.post(f"vms/{part(name)}/migrate", body | _deadline(args))
+        return client.post(f"vms/{quote_segment(name)}/migrate", body | _deadline_field(args))
 
-    with Work(args) as work:
-        return work.carry_out([partial(start, name) for name in args.names], moved, several=True)
+    with TaskRunner(args) as work:
+        return work.run(
+            [partial(start, name) for name in args.names], format_migration, several=True
+        )
 
 
-def _deadline(args: argparse.Namespace) -> dict[str, float]:
+def _deadline_field(args: argparse.Namespace) -> dict[str, float]:
     """Return ``--by`` as a relative request field, since the node's clock may differ."""
     return {} if args.by is None else {"deadline_seconds": max(0.001, args.by - time.time())}
 
 
-def moved(task: Task) -> str:
+def format_migration(task: Task) -> str:
     """Format a finished migration: destination, duration and downtime."""
     result = task["result"]
-    text = f"migrated {cell(task['subject'])} to {cell(result['node'])} in {seconds(result['seconds'])}"
+    text = f"migrated {cell(task['subject'])} to {cell(result['node'])} in {format_seconds(result['seconds'])}"
     if "downtime_seconds" in result:
         text += f"; downtime {result['downtime_seconds'] * 1000:.0f} ms"
     if "promise" in result:
-        text += f"\n  {_came(result['promise'])}"
+        text += f"\n  {_format_deadline_result(result['promise'])}"
     return text
 
 
-def _came(promise: Mapping[str, Any]) -> str:
+def _format_deadline_result(promise: Mapping[str, Any]) -> str:
     parts = []
     if promise["seconds_low"] is not None:
         word = "guaranteed" if promise["promised"] else "not guaranteed, but expected"
-        parts.append(f"{word} in {span(promise['seconds_low'], promise['seconds_high'])}")
+        parts.append(
+            f"{word} in {format_estimate(promise['seconds_low'], promise['seconds_high'])}"
+        )
     if (early := promise["early_seconds"]) is not None:
-        parts.append(f"{seconds(abs(early))} {'before' if early >= 0 else 'AFTER'} the deadline")
+        parts.append(
+            f"{format_seconds(abs(early))} {'before' if early >= 0 else 'AFTER'} the deadline"
+        )
     if promise["floor_bps"]:
         parts.append(
-            f"{size(promise['rate_bps'])}/s, with a floor of {size(promise['floor_bps'])}/s"
+            f"{format_size(promise['rate_bps'])}/s, with a floor of {format_size(promise['floor_bps'])}/s"
         )
     return "; ".join(parts)
 
 
-def _plan(args: argparse.Namespace, body: dict[str, Any]) -> int:
+def _dry_run(args: argparse.Namespace, body: dict[str, Any]) -> int:
     client = client_for(args)
     plans = [
-        client.post(f"vms/{part(name)}/migrate/plan", body | _deadline(args)) for name in args.names
+        client.post(f"vms/{quote_segment(name)}/migrate/plan", body | _deadline_field(args))
+        for name in args.names
     ]
     if args.json:
         print(as_json({"plans": plans}))
         return 0
     for plan in plans:
-        _show(plan)
-    return 0 if all(plan["fits"] for plan in plans) else FAILED
+        _print_plan(plan)
+    return 0 if all(plan["fits"] for plan in plans) else EXIT_FAILED
 
 
-def _show(plan: Mapping[str, Any]) -> None:
+def _print_plan(plan: Mapping[str, Any]) -> None:
     how = "live" if plan["live"] else "offline"
     verb = "can" if plan["fits"] else "cannot"
     text = f"{cell(plan['vm'])} {verb} migrate {how} to {cell(plan['node'])}"
     if plan["seconds"] is not None:
         if plan.get("seconds_low") is None:  # a node of an older release
-            text += f", in about {seconds(plan['seconds'])}"
+            text += f", in about {format_seconds(plan['seconds'])}"
         else:
-            text += f", in {span(plan['seconds_low'], plan['seconds_high'])}"
+            text += f", in {format_estimate(plan['seconds_low'], plan['seconds_high'])}"
         if plan["live"]:
-            text += f", with a downtime of about {seconds(plan['downtime_seconds'])}"
+            text += f", with a downtime of about {format_seconds(plan['downtime_seconds'])}"
     print(text)
     parts = {"disks": plan["disk_bytes"], "memory": plan["memory_bytes"]}
     parts |= {"snapshots": plan["snapshot_bytes"], "images": plan["image_bytes"]}
-    sent = ", ".join(f"{size(count)} of {name}" for name, count in parts.items() if count)
-    rows = [(check["part"], _checked(check)) for check in plan["checks"]]
+    sent = ", ".join(f"{format_size(count)} of {name}" for name, count in parts.items() if count)
+    rows = [(check["part"], _format_check(check)) for check in plan["checks"]]
     rows.append(("to send", sent or "nothing"))
     if plan["link_bytes_per_second"] is not None:
-        link = f"{size(plan['link_bytes_per_second'])}/s"
+        link = f"{format_size(plan['link_bytes_per_second'])}/s"
         if "link_predicted" in plan:
             link += ", predicted" if plan["link_predicted"] else ", briefly measured"
         if plan["live"]:
-            link += f"; the guest writes {size(plan['written_bytes_per_second'])}/s to its memory"
+            link += f"; the guest writes {format_size(plan['written_bytes_per_second'])}/s to its memory"
             if plan["seconds"] is None:
                 link += ": the guest will be throttled until the migration converges, or stay here"
         rows.append(("link", link))
@@ -176,11 +183,11 @@ def _show(plan: Mapping[str, Any]) -> None:
             "yes, even if the link is slow" if plan["promised"] else "NO, link may be too slow"
         )
         rows.append(("guaranteed", verdict))
-    for name, said in rows:
-        print(f"  {cell(name):<10} {cell(said)}")
+    for name, detail in rows:
+        print(f"  {cell(name):<10} {cell(detail)}")
 
 
-def _checked(check: Mapping[str, Any]) -> str:
+def _format_check(check: Mapping[str, Any]) -> str:
     if check["fits"]:
         return str(check["text"])
     why = f": {check['why']}" if check["why"] else ""
@@ -188,23 +195,23 @@ def _checked(check: Mapping[str, Any]) -> str:
     return f"NO, {check['what']}{why}{remedy}"
 
 
-def _moves(task: Task, vm: Any) -> bool:
+def _is_migrating(task: Task, vm: Any) -> bool:
     moves = task["kind"] == "vm.migrate" and task["state"] not in ENDED
     return moves and bool(task["subject"] == vm["name"])
 
 
 def _cancel(args: argparse.Namespace) -> int:
     client = client_for(args)
-    vms = {name: client.get(f"vms/{part(name)}", "") for name in args.names}
+    vms = {name: client.get(f"vms/{quote_segment(name)}", "") for name in args.names}
     cancelled = []
     for name, vm in vms.items():
         # The task runs on the VM's node.
-        where = f"nodes/{part(vm['node'])}/" if vm.get("node") else ""
+        where = f"nodes/{quote_segment(vm['node'])}/" if vm.get("node") else ""
         active = client.get(f"{where}tasks?state=active")["tasks"]
-        task = next((task for task in active if _moves(task, vm)), None)
+        task = next((task for task in active if _is_migrating(task, vm)), None)
         if task is None:
             raise ArgumentError(f"{name} is not being migrated")
-        cancelled.append(client.post(f"tasks/{part(task['id'])}/cancel", None))
+        cancelled.append(client.post(f"tasks/{quote_segment(task['id'])}/cancel", None))
         if not args.json and not args.quiet:
             place = f"on {cell(vm['node'])}" if vm.get("node") else "here"
             print(f"migration cancelled; {cell(vm['name'])} stays {place}")

@@ -6,15 +6,15 @@ import argparse
 from collections.abc import Mapping
 from typing import Any
 
-from novacron.cli.actions import add_node_action, add_task_options, part
+from novacron.cli.actions import add_node_action, add_task_options, quote_segment
 from novacron.cli.client import client_for
-from novacron.cli.output.progress import seconds, size
+from novacron.cli.output.progress import format_seconds, format_size
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import FAILED, Work
-from novacron.cli.vm.migrate import moved
+from novacron.cli.task_progress import EXIT_FAILED, TaskRunner
+from novacron.cli.vm.migrate import format_migration
 
-_FAR = 1e5
+_UNKNOWN_DISTANCE_SECONDS = 1e5
 """A distance of at least this much means that the latency to the node is unknown."""
 
 
@@ -36,7 +36,7 @@ def register(actions: Subparsers) -> None:
 
 
 def place_vm(args: argparse.Namespace) -> int:
-    path = f"vms/{part(args.name)}"
+    path = f"vms/{quote_segment(args.name)}"
     client = client_for(args)
     placement = client.get(f"{path}/place")
     if args.dry_run or placement["node"] is None:
@@ -46,12 +46,12 @@ def place_vm(args: argparse.Namespace) -> int:
             print(as_json(placement))
         elif not args.quiet:
             print(
-                f"{cell(placement['vm'])} stays on {cell(placement['node'])}: {reason(placement)}"
+                f"{cell(placement['vm'])} stays on {cell(placement['node'])}: {deciding_reason(placement)}"
             )
         return 0
     body = {"to": placement["candidates"][0]["node_id"]}
-    with Work(args) as work:
-        return work.carry_out([lambda client: client.post(f"{path}/migrate", body)], moved)
+    with TaskRunner(args) as work:
+        return work.run([lambda client: client.post(f"{path}/migrate", body)], format_migration)
 
 
 def show_placement(args: argparse.Namespace, placement: Mapping[str, Any]) -> int:
@@ -59,11 +59,11 @@ def show_placement(args: argparse.Namespace, placement: Mapping[str, Any]) -> in
     if args.json:
         print(as_json(placement))
     else:
-        print(readable(placement))
-    return 0 if placement["node"] else FAILED
+        print(format_placement(placement))
+    return 0 if placement["node"] else EXIT_FAILED
 
 
-def readable(placement: Mapping[str, Any]) -> str:
+def format_placement(placement: Mapping[str, Any]) -> str:
     candidates = placement["candidates"]
     by = list(candidates[0]["costs"]) if candidates else []
     columns = ("node", "load", *(_COLUMNS[name] for name in by if name in _COLUMNS), "why not")
@@ -71,7 +71,7 @@ def readable(placement: Mapping[str, Any]) -> str:
         [
             one["node"],
             f"{one['share']:.0%}",
-            *(_cost(name, one["costs"][name]) for name in by if name in _COLUMNS),
+            *(_format_cost(name, one["costs"][name]) for name in by if name in _COLUMNS),
             "",
         ]
         for one in candidates
@@ -79,27 +79,27 @@ def readable(placement: Mapping[str, Any]) -> str:
     blank = [""] * (len(columns) - 2)
     rows += [[one["node"], *blank, one["why"]] for one in placement["excluded"]]
     name = cell(placement["vm"])
-    said = (
-        f"the best node for {name} is {cell(placement['node'])}: {reason(placement)}"
+    conclusion = (
+        f"the best node for {name} is {cell(placement['node'])}: {deciding_reason(placement)}"
         if placement["node"]
         else f"no node can host {name}"
     )
-    return f"{table(columns, rows, prose=True)}\n\n{said}"
+    return f"{table(columns, rows, wrap_last=True)}\n\n{conclusion}"
 
 
 _COLUMNS = {"distance": "latency", "fetching": "to fetch"}
 """Headings of the placement criteria. A node's load has its own column."""
 
 
-def _cost(name: str, value: float) -> str:
+def _format_cost(name: str, value: float) -> str:
     if name == "fetching":
-        return size(value) if value else "nothing"
-    if value >= _FAR:
+        return format_size(value) if value else "nothing"
+    if value >= _UNKNOWN_DISTANCE_SECONDS:
         return "unknown"
-    return seconds(value) if value else "same node"
+    return format_seconds(value) if value else "same node"
 
 
-def reason(placement: Mapping[str, Any]) -> str:
+def deciding_reason(placement: Mapping[str, Any]) -> str:
     """Explain why the best node beat the runner-up, as the end of a sentence."""
     candidates = placement["candidates"]
     if len(candidates) < 2:

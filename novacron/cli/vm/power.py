@@ -7,15 +7,15 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, part
+from novacron.cli.actions import add_node_action, add_quiet_option, add_task_options, quote_segment
 from novacron.cli.client import NodeClient, client_for
 from novacron.cli.output.failure import print_error
 from novacron.cli.output.tables import as_json, cell
-from novacron.cli.stored import Subparsers, duration
-from novacron.cli.task_progress import FAILED, Task, Work, with_notes
+from novacron.cli.stored import Subparsers, parse_duration
+from novacron.cli.task_progress import EXIT_FAILED, Task, TaskRunner, with_notes
 from novacron.errors import ApiError
 
-_FORCE = "power off immediately, without a guest shutdown"
+_FORCE_HELP = "power off immediately, without a guest shutdown"
 
 
 def register(actions: Subparsers) -> None:
@@ -28,11 +28,11 @@ def register(actions: Subparsers) -> None:
         "is stopped",
         "web db",
     )
-    stop.add_argument("-f", "--force", action="store_true", help=_FORCE)
+    stop.add_argument("-f", "--force", action="store_true", help=_FORCE_HELP)
     stop.add_argument(
         "-t",
         "--timeout",
-        type=duration,
+        type=parse_duration,
         default=None,
         metavar="TIME",
         help="shutdown timeout: 90s, 5m (default: 60s)",
@@ -45,7 +45,7 @@ def register(actions: Subparsers) -> None:
         "was restarted",
         "web",
     )
-    restart.add_argument("-f", "--force", action="store_true", help=_FORCE)
+    restart.add_argument("-f", "--force", action="store_true", help=_FORCE_HELP)
     delete = _add_task_action(
         actions,
         "delete",
@@ -61,7 +61,7 @@ def register(actions: Subparsers) -> None:
         ("resume", "Resume paused VMs", "Resume paused VMs."),
     ):
         action = add_node_action(
-            actions, name, change_vms, help, description, [(f"novacron vm {name} web", help)]
+            actions, name, pause_or_resume, help, description, [(f"novacron vm {name} web", help)]
         )
         action.add_argument("names", nargs="+", metavar="NAME", help="VM names")
         add_quiet_option(action)
@@ -73,7 +73,7 @@ def _add_task_action(
     parser = add_node_action(
         actions,
         name,
-        partial(_run, done=done),
+        partial(_run_power_action, done=done),
         help,
         description,
         [(f"novacron vm {name} {example}", help)],
@@ -83,9 +83,9 @@ def _add_task_action(
     return parser
 
 
-def _run(args: argparse.Namespace, *, done: str) -> int:
+def _run_power_action(args: argparse.Namespace, *, done: str) -> int:
     def start(name: str, client: NodeClient) -> Any:
-        path = f"vms/{part(name)}"
+        path = f"vms/{quote_segment(name)}"
         if args.action == "delete":
             return client.delete(f"{path}?force={'true' if args.force else 'false'}")
         body = {
@@ -95,20 +95,20 @@ def _run(args: argparse.Namespace, *, done: str) -> int:
         }
         return client.post(f"{path}/{args.action}", body or None)
 
-    def said(task: Task) -> str:
+    def summarize(task: Task) -> str:
         return with_notes(f"{cell(task['subject'])} {done}", task)
 
     starts: list[Callable[[NodeClient], Any]] = [partial(start, name) for name in args.names]
-    with Work(args) as work:
-        return work.carry_out(starts, said, several=True)
+    with TaskRunner(args) as work:
+        return work.run(starts, summarize, several=True)
 
 
-def change_vms(args: argparse.Namespace) -> int:
+def pause_or_resume(args: argparse.Namespace) -> int:
     client = client_for(args)
     vms: list[Mapping[str, Any]] = []
     for name in args.names:
         try:
-            vms.append(client.post(f"vms/{part(name)}/{args.action}", None))
+            vms.append(client.post(f"vms/{quote_segment(name)}/{args.action}", None))
         except ApiError as error:
             print_error(error)
     if args.json:
@@ -116,4 +116,4 @@ def change_vms(args: argparse.Namespace) -> int:
     elif not args.quiet:
         for vm in vms:
             print(f"{cell(vm['name'])} is {cell(vm['state'])}")
-    return 0 if len(vms) == len(args.names) else FAILED
+    return 0 if len(vms) == len(args.names) else EXIT_FAILED

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import argparse
 
-from novacron.cli.actions import add_node_action, add_task_options, part
+from novacron.cli.actions import add_node_action, add_task_options, quote_segment
 from novacron.cli.output.tables import cell
 from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import Task, Work, with_notes
-from novacron.cli.times import clock
+from novacron.cli.task_progress import Task, TaskRunner, with_notes
+from novacron.cli.times import format_time
 
 
 def register(actions: Subparsers) -> None:
@@ -41,16 +41,16 @@ def register(actions: Subparsers) -> None:
 
 
 def recover_vm(args: argparse.Namespace) -> int:
-    def said(task: Task) -> str:
+    def summarize(task: Task) -> str:
         result, name = task["result"], cell(task["subject"])
         if args.forget:
             return f"{name} is no longer listed; its files are untouched"
         line = f"{name} {'is running' if result['running'] else 'is stopped'} on {cell(result['node'])}"
         if result["copied_at"]:
-            line += f", from its replica of {clock(result['copied_at'], precise=True)}"
+            line += f", from its replica of {format_time(result['copied_at'], precise=True)}"
         return with_notes(line, task)
 
-    path = f"cluster/vms/{part(args.name)}/recover"
+    path = f"cluster/vms/{quote_segment(args.name)}/recover"
     body = {"node_is_off": args.node_is_off, "start": not args.no_start, "forget": args.forget}
-    with Work(args) as work:
-        return work.carry_out([lambda client: client.post(path, body)], said)
+    with TaskRunner(args) as work:
+        return work.run([lambda client: client.post(path, body)], summarize)

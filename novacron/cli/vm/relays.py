@@ -12,13 +12,13 @@ import trio
 from novacron.cli.client import NodeClient
 from novacron.cli.output.failure import print_error
 from novacron.cli.standard_streams import has_input, read_input, write_output
-from novacron.cli.streams import READ, Stream, StreamBrokenError, open_stream
+from novacron.cli.streams import READ_BYTES, Stream, StreamBrokenError, open_stream
 from novacron.errors import ApiError
 
 INPUT, OUTPUT = 0, 1
 
 
-async def relay_standard(client: NodeClient, path: str, what: str) -> None:
+async def relay_stdio(client: NodeClient, path: str, what: str) -> None:
     """Relay standard input and output over the stream at *path* until the guest closes it.
 
     Raises:
@@ -26,7 +26,7 @@ async def relay_standard(client: NodeClient, path: str, what: str) -> None:
     """
     unsent = False
 
-    async def pass_on(stream: Stream) -> None:
+    async def forward_input(stream: Stream) -> None:
         nonlocal unsent
         # The receiving task reports a broken stream, after writing all that did arrive.
         with suppress(StreamBrokenError):
@@ -34,10 +34,10 @@ async def relay_standard(client: NodeClient, path: str, what: str) -> None:
                 unsent = True
                 await stream.send(data)
                 unsent = False
-            await stream.tell(end=True)
+            await stream.send_json(end=True)
 
     async with open_stream(client, path, what) as stream, trio.open_nursery() as nursery:
-        nursery.start_soon(pass_on, stream)
+        nursery.start_soon(forward_input, stream)
         await _copy_to(stream, partial(write_output, OUTPUT))
         nursery.cancel_scope.cancel()
     if unsent or has_input(INPUT):
@@ -65,12 +65,12 @@ async def serve_screen(
         try:
             async with open_stream(client, path, what) as stream, trio.open_nursery() as nursery:
 
-                async def pass_on() -> None:
-                    while data := await viewer.receive_some(READ):
+                async def forward_input() -> None:
+                    while data := await viewer.receive_some(READ_BYTES):
                         await stream.send(bytes(data))
                     nursery.cancel_scope.cancel()
 
-                nursery.start_soon(pass_on)
+                nursery.start_soon(forward_input)
                 await _copy_to(stream, viewer.send_all)
                 nursery.cancel_scope.cancel()
         except* ApiError as group:

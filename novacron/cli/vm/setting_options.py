@@ -9,9 +9,9 @@ from functools import partial
 from typing import Any, Literal, get_args, get_origin
 
 from novacron.cli import sizes
-from novacron.cli.dwcp.transfer_arguments import rate
-from novacron.cli.vm.arguments import interval, label, ready
-from novacron.vm.settings import LONGEST_CPU_MODEL, SETTINGS, Declaration, Group
+from novacron.cli.dwcp.transfer_arguments import parse_rate
+from novacron.cli.vm.arguments import parse_interval, parse_label, parse_ready
+from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, SETTINGS, Declaration, Group
 
 
 def add_options(container: argparse._ActionsContainer, group: Group) -> None:
@@ -20,7 +20,7 @@ def add_options(container: argparse._ActionsContainer, group: Group) -> None:
         option = one.setting.option
         if option is None or option.group != group:
             continue
-        how = _parsing(one)
+        how = _argparse_options(one)
         if option.metavar:
             how["metavar"] = option.metavar
         help = f"{option.help}; {sizes.HELP}" if option.metavar == "SIZE" else option.help
@@ -36,7 +36,7 @@ def given_settings(args: argparse.Namespace) -> dict[str, Any]:
     return found
 
 
-def _parsing(one: Declaration) -> dict[str, Any]:
+def _argparse_options(one: Declaration) -> dict[str, Any]:
     """Derive the keyword arguments of ``add_argument`` from a setting's type."""
     kind = get_origin(one.type) or one.type
     if kind is bool:
@@ -44,40 +44,40 @@ def _parsing(one: Declaration) -> dict[str, Any]:
     if kind is Literal:
         return {"choices": get_args(one.type), "type": str.lower}
     by_type: Mapping[Any, Callable[[str], Any]] = {
-        int: partial(_whole_number, one.setting.limits),
+        int: partial(_parse_integer, one.setting.limits),
         float: float,
-        dict: label,
+        dict: parse_label,
     }
     parse = _PARSERS.get(one.name) or by_type.get(kind, str)
     return {"type": parse, "action": "append" if kind in (tuple, dict) else "store"}
 
 
-def _whole_number(limits: Mapping[str, int], text: str) -> int:
+def _parse_integer(limits: Mapping[str, int], text: str) -> int:
     least, most = limits.get("ge", 0), limits.get("le", limits.get("lt", 2**53) - 1)
     if not text.isdecimal() or not least <= int(text) <= most:
         raise argparse.ArgumentTypeError(f"{text!r}: expected an integer from {least} to {most}")
     return int(text)
 
 
-def _cpu_model(text: str) -> str:
+def _parse_cpu_model(text: str) -> str:
     model = ",".join(part.strip() for part in text.split(","))
     if not re.fullmatch(SETTINGS["cpu_model"].setting.limits["pattern"], model):
         raise argparse.ArgumentTypeError(
             f"{text!r}: expected one CPU model and its flags, separated by commas, in at most "
-            f"{LONGEST_CPU_MODEL} characters: x86-64-v3, or Haswell,+pcid"
+            f"{MAX_CPU_MODEL_CHARACTERS} characters: x86-64-v3, or Haswell,+pcid"
         )
     return model
 
 
-def _bits_per_second(text: str) -> int:
-    return rate(text) * 8
+def _parse_bits_per_second(text: str) -> int:
+    return parse_rate(text) * 8
 
 
 _PARSERS: Mapping[str, Callable[[str], Any]] = {
-    "cpu_model": _cpu_model,
-    "memory_bytes": sizes.memory,
-    "network_bps": _bits_per_second,
-    "ready": ready,
-    "replicate_seconds": interval,
+    "cpu_model": _parse_cpu_model,
+    "memory_bytes": sizes.parse_memory,
+    "network_bps": _parse_bits_per_second,
+    "ready": parse_ready,
+    "replicate_seconds": parse_interval,
 }
 """Parsers for settings whose command line form differs from the API's, e.g. by a unit."""

@@ -6,13 +6,13 @@ import argparse
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from novacron.cli.actions import add_node_action, part
-from novacron.cli.client import NodeLacksError, client_for
-from novacron.cli.output.progress import seconds, size
+from novacron.cli.actions import add_node_action, quote_segment
+from novacron.cli.client import ResourceMissingError, client_for
+from novacron.cli.output.progress import format_seconds, format_size
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.times import clock, latest
-from novacron.cli.vm.create import port_text
+from novacron.cli.times import format_last_seen, format_time
+from novacron.cli.vm.create import format_port
 
 Vm = Mapping[str, Any]
 
@@ -54,39 +54,39 @@ def register(actions: Subparsers) -> None:
 
 
 def list_vms(args: argparse.Namespace) -> int:
-    answer = _read(client_for(args).get, here=args.here or args.at_node)
+    answer = _fetch_vms(client_for(args).get, here=args.here or args.at_node)
     args.essence = (
         (
-            [(vm["state"], vm["why"], vm["id"], _row(vm)[:5]) for vm in _all(answer)],
+            [(vm["state"], vm["why"], vm["id"], _vm_row(vm)[:5]) for vm in _all_vms(answer)],
             [(node["name"], node["status"]) for node in answer.get("nodes", [])],
         )
         if args.watch
         else None
     )
-    print(as_json(answer) if args.json else _listed(answer))
+    print(as_json(answer) if args.json else _format_vm_list(answer))
     return 0
 
 
-def _read(get: Callable[[str], Any], here: object) -> Any:
+def _fetch_vms(get: Callable[[str], Any], here: object) -> Any:
     """Fetch the VMs of all nodes or, with *here*, of the connected node."""
     if not here:
         try:
             return get("cluster/vms")
-        except NodeLacksError:
+        except ResourceMissingError:
             # The node runs an older release: it was upgraded but not restarted yet.
             pass
     return get("vms")
 
 
-def _all(answer: Mapping[str, Any]) -> list[Vm]:
+def _all_vms(answer: Mapping[str, Any]) -> list[Vm]:
     elsewhere = answer.get("elsewhere")
     if not elsewhere:
         return list(answer["vms"])
     return sorted([*answer["vms"], *elsewhere], key=lambda vm: str(vm["name"]).lower())
 
 
-def _listed(answer: Mapping[str, Any]) -> str:
-    vms, nodes = _all(answer), answer.get("nodes", [])
+def _format_vm_list(answer: Mapping[str, Any]) -> str:
+    vms, nodes = _all_vms(answer), answer.get("nodes", [])
     notes = [
         f"{cell(vm['name'])} is {cell(vm['state'])}: {cell(vm['why'])}"
         for vm in vms
@@ -104,18 +104,18 @@ def _listed(answer: Mapping[str, Any]) -> str:
         for vm in vms
         if vm.get("taken_from") in missing
     ]
-    notes += [_missing(node, vms) for node in nodes if node["status"] != "up"]
+    notes += [_missing_node_note(node, vms) for node in nodes if node["status"] != "up"]
     if not vms:
         return "\n".join(["no VMs; create one with `novacron vm create`", *notes])
     if nodes:
-        rows = [[*_row(vm), vm["node"]] for vm in vms]
+        rows = [[*_vm_row(vm), vm["node"]] for vm in vms]
         lines = [table((*_COLUMNS, "node"), rows)]
     else:
-        lines = [table(_COLUMNS, [_row(vm) for vm in vms])]
+        lines = [table(_COLUMNS, [_vm_row(vm) for vm in vms])]
     return "\n".join([*lines, "", *notes] if notes else lines)
 
 
-def _missing(node: Mapping[str, Any], vms: list[Vm]) -> str:
+def _missing_node_note(node: Mapping[str, Any], vms: list[Vm]) -> str:
     """Return the note about a node whose VMs cannot be listed now."""
     name = cell(node["name"])
     if node["status"] == "older":
@@ -124,43 +124,43 @@ def _missing(node: Mapping[str, Any], vms: list[Vm]) -> str:
         return f"{name} is unreachable: its VMs are shown from the cluster state"
     if node["heard_at"] is None:
         return f"{name} is unreachable: {cell(node['why'])}; its VMs are unknown"
-    return f"{name} is unreachable: its VMs are shown as last seen {latest(node['heard_at'])}"
+    return f"{name} is unreachable: its VMs are shown as last seen {format_last_seen(node['heard_at'])}"
 
 
-def _row(vm: Vm) -> list[Any]:
+def _vm_row(vm: Vm) -> list[Any]:
     uptime = vm["uptime_seconds"]
     return [
         vm["name"],
         vm["state"],
         vm["cpus"],
-        size(vm["memory_bytes"]),
-        _address(vm),
-        None if uptime is None else seconds(uptime),
+        format_size(vm["memory_bytes"]),
+        _format_address(vm),
+        None if uptime is None else format_seconds(uptime),
     ]
 
 
-def _address(vm: Vm) -> str | None:
+def _format_address(vm: Vm) -> str | None:
     """Format a VM's first published port or address, with a count of the others."""
-    places = [port_text(one).replace(" ", "") for one in vm["publish"]] or vm["addresses"]
+    places = [format_port(one).replace(" ", "") for one in vm["publish"]] or vm["addresses"]
     if not places:
         return None
     return f"{places[0]} +{len(places) - 1}" if len(places) > 1 else str(places[0])
 
 
 def show_vms(args: argparse.Namespace) -> int:
-    vm = client_for(args).get(f"vms/{part(args.name)}", "")
+    vm = client_for(args).get(f"vms/{quote_segment(args.name)}", "")
     args.essence = {**vm, "uptime_seconds": None}
-    print(as_json(vm) if args.json else pairs(readable(vm)))
+    print(as_json(vm) if args.json else pairs(display_fields(vm)))
     return 0
 
 
-def readable(vm: Vm) -> dict[str, Any]:
+def display_fields(vm: Vm) -> dict[str, Any]:
     """Prepare a VM or image for display: format sizes and times, and drop empty fields."""
     shown: dict[str, Any] = {}
     for name, value in vm.items():
         if value in (None, "", [], {}) and name not in ("pid", "addresses"):
             continue
-        shown[_LABELS.get(name, name)] = _value(name, value)
+        shown[_LABELS.get(name, name)] = _format_field(name, value)
     return shown
 
 
@@ -175,17 +175,17 @@ _LABELS = {
 }
 
 
-def _value(name: str, value: Any) -> Any:
+def _format_field(name: str, value: Any) -> Any:
     if name == "publish":
-        return [port_text(one) for one in value]
+        return [format_port(one) for one in value]
     if name == "replica":
-        return readable(value)
+        return display_fields(value)
     if isinstance(value, list) and value and isinstance(value[0], Mapping):
-        return [readable(one) for one in value]
+        return [display_fields(one) for one in value]
     if value is None:
         return None
     if name.endswith("_bytes"):
-        return size(value)
+        return format_size(value)
     if name.endswith("_seconds"):
-        return seconds(value)
-    return clock(value, precise=True) if name.endswith("_at") else value
+        return format_seconds(value)
+    return format_time(value, precise=True) if name.endswith("_at") else value

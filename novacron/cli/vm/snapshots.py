@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import argparse
 
-from novacron.cli.actions import add_node_action, add_task_options, part
+from novacron.cli.actions import add_node_action, add_task_options, quote_segment
 from novacron.cli.client import NodeRefusedError, client_for
-from novacron.cli.output.progress import size
+from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
-from novacron.cli.task_progress import Work, with_notes
-from novacron.cli.times import clock
-from novacron.cli.vm.arguments import name
+from novacron.cli.task_progress import TaskRunner, with_notes
+from novacron.cli.times import format_time
+from novacron.cli.vm.arguments import parse_name
 
 
 def register(actions: Subparsers) -> None:
@@ -24,7 +24,7 @@ def register(actions: Subparsers) -> None:
         [("novacron vm snapshot web before-upgrade", "revert with `novacron vm restore`")],
     )
     snapshot.add_argument("name", metavar="NAME", help="VM name")
-    snapshot.add_argument("snapshot", type=name, metavar="SNAPSHOT", help="snapshot name")
+    snapshot.add_argument("snapshot", type=parse_name, metavar="SNAPSHOT", help="snapshot name")
     snapshot.add_argument(
         "--no-memory",
         action="store_true",
@@ -62,9 +62,9 @@ def register(actions: Subparsers) -> None:
 
 def take_snapshot(args: argparse.Namespace) -> int:
     body = {"name": args.snapshot, "memory": not args.no_memory}
-    path = f"vms/{part(args.name)}/snapshots"
-    with Work(args) as work:
-        return work.carry_out(
+    path = f"vms/{quote_segment(args.name)}/snapshots"
+    with TaskRunner(args) as work:
+        return work.run(
             [lambda client: client.post(path, body)],
             lambda task: (
                 f"created snapshot {args.snapshot}; restore it with `novacron vm restore {cell(task['subject'])} {args.snapshot}`"
@@ -73,9 +73,9 @@ def take_snapshot(args: argparse.Namespace) -> int:
 
 
 def restore_snapshot(args: argparse.Namespace) -> int:
-    path = f"vms/{part(args.name)}/restore"
-    with Work(args) as work:
-        return work.carry_out(
+    path = f"vms/{quote_segment(args.name)}/restore"
+    with TaskRunner(args) as work:
+        return work.run(
             [lambda client: client.post(path, {"snapshot": args.snapshot})],
             lambda task: with_notes(
                 f"restored {cell(task['subject'])} to snapshot {cell(args.snapshot)}", task
@@ -87,15 +87,15 @@ def list_snapshots(args: argparse.Namespace) -> int:
     if args.delete and args.watch:
         raise NodeRefusedError("--delete and --watch cannot be combined", remedy="omit one of them")
     if args.delete:
-        path = f"vms/{part(args.name)}/snapshots/{part(args.delete)}"
-        with Work(args) as work:
-            return work.carry_out(
+        path = f"vms/{quote_segment(args.name)}/snapshots/{quote_segment(args.delete)}"
+        with TaskRunner(args) as work:
+            return work.run(
                 [lambda client: client.delete(path)],
                 lambda task: with_notes(
                     f"deleted snapshot {cell(args.delete)} of {cell(task['subject'])}", task
                 ),
             )
-    snapshots = client_for(args).get(f"vms/{part(args.name)}", "")["snapshots"]
+    snapshots = client_for(args).get(f"vms/{quote_segment(args.name)}", "")["snapshots"]
     if args.json:
         print(as_json({"snapshots": snapshots}))
     elif not snapshots:
@@ -104,9 +104,9 @@ def list_snapshots(args: argparse.Namespace) -> int:
         rows = [
             [
                 one["name"],
-                clock(one["created_at"]),
+                format_time(one["created_at"]),
                 one["memory"],
-                size(one["size_bytes"]),
+                format_size(one["size_bytes"]),
                 one["current"],
             ]
             for one in snapshots

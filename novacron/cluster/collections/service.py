@@ -23,20 +23,27 @@ from novacron.cluster.collections.collection import (
 )
 from novacron.cluster.collections.local_copy import LocalCopy
 from novacron.cluster.state.errors import (
-    StateAwayError,
     StateCompactedError,
     StateError,
     StateInvalidError,
-    voter_required,
+    StateUnavailableError,
+    voter_required_error,
 )
-from novacron.cluster.state.store import WITHIN, Delete, Expect, Put, Revision, StateStore
+from novacron.cluster.state.store import (
+    DEFAULT_TIMEOUT_SECONDS,
+    Delete,
+    Expect,
+    Put,
+    Revision,
+    StateStore,
+)
 
 logger = logging.getLogger("novacron.state")
 
 RETRY_SECONDS: Final = 1.0
 SAVE_DELAY_SECONDS: Final = 0.2
 """Changes come in bursts, which share one write to disk."""
-CONCURRENT_PUBLICATIONS: Final = 16
+MAX_CONCURRENT_PUBLISHES: Final = 16
 
 
 class Collections:
@@ -63,10 +70,10 @@ class Collections:
         self._unsaved: set[str] = set()
         self._save_all = False
         self._save_failure = ""
-        self._save_wanted = trio.Event()
+        self._save_requested = trio.Event()
         self._publications: dict[str, Callable[[], Any]] = {}
-        self._publish_wanted = trio.Event()
-        self._following = trio.CancelScope()
+        self._publish_requested = trio.Event()
+        self._watch_scope = trio.CancelScope()
 
     # --- The local replica-------------------------------------------------------------------------
 
@@ -102,7 +109,7 @@ class Collections:
     # --- The state ---------------------------------------------------------------------------------
 
     async def read(
-        self, collection: Collection[T], key: str, *, within: float = WITHIN
+        self, collection: Collection[T], key: str, *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> tuple[T | None, Revision | None]:
         """Read a record and its revision, for use as a commit condition.
 
@@ -113,7 +120,7 @@ class Collections:
         entry = await self._store.get(collection.prefix + key, within=within)
         if entry is None:
             return None, None
-        self._apply_ahead(entry.key, entry.value, entry.revision)
+        self._apply_if_newer(entry.key, entry.value, entry.revision)
         try:
             return collection.decode(entry.value), entry.revision
         except ValueError as exc:
@@ -128,18 +135,18 @@ class Collections:
         expected: Sequence[Expect],
         changes: Sequence[Put | Delete],
         *,
-        within: float = WITHIN,
+        within: float = DEFAULT_TIMEOUT_SECONDS,
     ) -> Revision | None:
         """Commit like :meth:`StateStore.commit`, and update the views before returning."""
         if not self.is_voter() and any(one.key.startswith(VOTERS_ONLY_PREFIX) for one in changes):
             # The voter would reject this along with the commits batched with it.
-            raise voter_required()
+            raise voter_required_error()
         revision = await self._store.commit(expected, changes, within=within)
         if revision is not None:
             for change in changes:
                 if change.key.startswith(PREFIX):
                     value = change.value if isinstance(change, Put) else None
-                    self._apply_ahead(change.key, value, revision)
+                    self._apply_if_newer(change.key, value, revision)
         return revision
 
     async def update(
@@ -148,7 +155,7 @@ class Collections:
         key: str,
         change: Callable[[T | None], T | None],
         *,
-        within: float = WITHIN,
+        within: float = DEFAULT_TIMEOUT_SECONDS,
     ) -> T | None:
         """Atomically replace a record with ``change(old)``; None stands for no record.
 
@@ -164,7 +171,7 @@ class Collections:
             left = deadline - trio.current_time()
             if await self.commit([collection.expect(key, revision)], [write], within=left):
                 return new
-        raise StateAwayError(
+        raise StateUnavailableError(
             f"cannot update record {key} in the cluster's {collection.name}",
             why="too many concurrent updates from other nodes",
         )
@@ -178,7 +185,7 @@ class Collections:
         publish only what a :meth:`subscribe_reload` callback can derive again.
         """
         self._publications[collection.prefix + key] = partial(self.update, collection, key, change)
-        self._publish_wanted.set()
+        self._publish_requested.set()
 
     # --- Lifecycle---------------------------------------------------------------------------------
 
@@ -188,66 +195,66 @@ class Collections:
     async def run(self) -> None:
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._save_always)
-                nursery.start_soon(self._publish_always)
+                nursery.start_soon(self._save_loop)
+                nursery.start_soon(self._publish_loop)
                 while True:
-                    with trio.CancelScope() as self._following:
-                        await self._follow()
+                    with trio.CancelScope() as self._watch_scope:
+                        await self._watch_changes()
         finally:
             with trio.CancelScope(shield=True):
-                await self._save()
+                await self._save_replica()
                 await trio.to_thread.run_sync(self._copy.close)
 
     def reload(self) -> None:
         """List all records again after the store switched to a state with other revisions."""
         self._position = None
         self._ahead.clear()
-        self._following.cancel()
+        self._watch_scope.cancel()
 
-    async def _follow(self) -> None:
+    async def _watch_changes(self) -> None:
         try:
             if self._position is None:
-                await self._list()
+                await self._load_all_records()
             assert self._position is not None
             async with self._store.watch(PREFIX, self._position) as watch:
                 while True:
                     changes = await watch.next()
-                    if self._following.cancel_called:
+                    if self._watch_scope.cancel_called:
                         return
                     for key, value, revision in changes:
                         if revision >= self._ahead.get(key, revision):
-                            self._apply(key, value)
-                    self._advance(watch.position)
+                            self._apply_change(key, value)
+                    self._advance_position(watch.position)
         except StateCompactedError:
             self._position = None
         except StateError as exc:
             logger.debug("cannot update the cluster state replica: %s", exc)
             await trio.sleep(RETRY_SECONDS)
 
-    async def _list(self) -> None:
+    async def _load_all_records(self) -> None:
         listing = await self._store.list(PREFIX)
         await trio.lowlevel.checkpoint_if_cancelled()
-        self._advance(listing.revision)
+        self._advance_position(listing.revision)
         listed = {entry.key: entry.value for entry in listing.entries}
         for key in (self._values.keys() | listed.keys()) - self._ahead.keys():
-            self._apply(key, listed.get(key))
+            self._apply_change(key, listed.get(key))
         self._save_all = True
-        self._save_wanted.set()
+        self._save_requested.set()
         self.synchronized.set()
         for reloaded in list(self._reload_subscribers):
             _notify(reloaded)
 
-    def _advance(self, position: Revision) -> None:
+    def _advance_position(self, position: Revision) -> None:
         self._position = position
         self._ahead = {key: ahead for key, ahead in self._ahead.items() if ahead > position}
 
-    def _apply_ahead(self, key: str, value: bytes | None, revision: Revision) -> None:
+    def _apply_if_newer(self, key: str, value: bytes | None, revision: Revision) -> None:
         known = self._ahead.get(key, self._position)
         if known is None or revision > known:
             self._ahead[key] = revision
-            self._apply(key, value)
+            self._apply_change(key, value)
 
-    def _apply(self, key: str, value: bytes | None) -> None:
+    def _apply_change(self, key: str, value: bytes | None) -> None:
         if self._values.get(key) == value:
             return
         if value is None:
@@ -255,7 +262,7 @@ class Collections:
         else:
             self._values[key] = value
         self._unsaved.add(key)
-        self._save_wanted.set()
+        self._save_requested.set()
         prefix = prefix_of(key)
         if prefix in self._views:
             self._update_view(key, value)
@@ -272,15 +279,15 @@ class Collections:
             except ValueError as exc:
                 logger.warning("ignoring unreadable record %s in the cluster state: %s", key, exc)
 
-    async def _save_always(self) -> None:
+    async def _save_loop(self) -> None:
         while True:
-            await self._save_wanted.wait()
+            await self._save_requested.wait()
             await trio.sleep(SAVE_DELAY_SECONDS)
-            self._save_wanted = trio.Event()
+            self._save_requested = trio.Event()
             with trio.CancelScope(shield=True):
-                await self._save()
+                await self._save_replica()
 
-    async def _save(self) -> None:
+    async def _save_replica(self) -> None:
         keys, self._unsaved = self._unsaved, set()
         everything, self._save_all = self._save_all, False
         try:
@@ -299,16 +306,16 @@ class Collections:
         else:
             self._save_failure = ""
 
-    async def _publish_always(self) -> None:
+    async def _publish_loop(self) -> None:
         while True:
-            await self._publish_wanted.wait()
-            self._publish_wanted = trio.Event()
+            await self._publish_requested.wait()
+            self._publish_requested = trio.Event()
             pending = list(self._publications)
             async with trio.open_nursery() as nursery:
-                for _ in range(min(len(pending), CONCURRENT_PUBLICATIONS)):
-                    nursery.start_soon(self._publish_some, pending)
+                for _ in range(min(len(pending), MAX_CONCURRENT_PUBLISHES)):
+                    nursery.start_soon(self._publish_pending, pending)
 
-    async def _publish_some(self, pending: list[str]) -> None:
+    async def _publish_pending(self, pending: list[str]) -> None:
         while pending:
             key = pending.pop()
             update = self._publications[key]

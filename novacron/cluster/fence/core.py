@@ -5,88 +5,90 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-TERM: Final = 10.0
+LEASE_SECONDS: Final = 10.0
 """How long a heartbeat is valid: four times etcd's longest leader election."""
-EVERY: Final = TERM / 4
+HEARTBEAT_SECONDS: Final = LEASE_SECONDS / 4
 """Three heartbeats in a row may fail."""
-EARLY: Final = 1.0
+STOP_MARGIN_SECONDS: Final = 1.0
 """A node stops this long before its lease expires, to allow for delays."""
-LATE: Final = 2.0
+TAKEOVER_MARGIN_SECONDS: Final = 2.0
 """Others wait this long after a lease expires, to allow for clock drift and in-flight writes."""
-AWAY: Final = 600.0
+SHUTDOWN_LEASE_SECONDS: Final = 600.0
 """The lease of a node that shuts down cleanly and is expected back."""
-GAP: Final = 2 * EVERY
+MAX_POLL_GAP_SECONDS: Final = 2 * HEARTBEAT_SECONDS
 """A longer gap between polls of a heartbeat invalidates the observation."""
 
 
-class Term:
+class Lease:
     """This node's lease, timed by a clock that keeps running during suspend."""
 
     def __init__(self) -> None:
-        self._asked_at = float("-inf")
-        self._until: float | None = None
+        self._sent_at = float("-inf")
+        self._expires_at: float | None = None
 
-    def renewed(self, asked_at: float, seconds: float = TERM) -> None:
+    def renew(self, sent_at: float, seconds: float = LEASE_SECONDS) -> None:
         """Extend the lease by *seconds*, counted from when the confirmed heartbeat was sent.
 
         Counting from the response would add the round trip, which observers do not wait for.
         """
-        if asked_at >= self._asked_at:
-            self._asked_at, self._until = asked_at, asked_at + seconds - EARLY
+        if sent_at >= self._sent_at:
+            self._sent_at, self._expires_at = sent_at, sent_at + seconds - STOP_MARGIN_SECONDS
 
     def end(self) -> None:
         """End the lease because another node has taken over."""
-        self._until = None
+        self._expires_at = None
 
-    def left(self, now: float) -> float:
+    def seconds_left(self, now: float) -> float:
         """Return the time left on the lease; at 0 or less the node must have stopped."""
-        return 0.0 if self._until is None else self._until - now
+        return 0.0 if self._expires_at is None else self._expires_at - now
 
 
-class Standstill:
+class HeartbeatMonitor:
     """Tracks how long another node's heartbeat counter has been unchanged."""
 
     def __init__(self) -> None:
         self._counter: object = None
         self._since = 0.0
-        self._looked: float | None = None
+        self._polled_at: float | None = None
 
-    def saw(self, now: float, counter: object) -> None:
+    def observe(self, now: float, counter: object) -> None:
         """Record a linearizable read of the heartbeat *counter* that completed at *now*.
 
         A gap between polls restarts the count, since the counter or the clock may have moved.
         """
-        broken = self._looked is None or now - self._looked > GAP
+        broken = self._polled_at is None or now - self._polled_at > MAX_POLL_GAP_SECONDS
         if broken or counter != self._counter:
             self._counter, self._since = counter, now
-        self._looked = now
+        self._polled_at = now
 
-    def seconds(self, now: float) -> float:
+    def silent_seconds(self, now: float) -> float:
         """Return how long the heartbeat counter is known to have been unchanged."""
-        if self._looked is None or now - self._looked > GAP:
+        if self._polled_at is None or now - self._polled_at > MAX_POLL_GAP_SECONDS:
             return 0.0
-        return self._looked - self._since
+        return self._polled_at - self._since
 
-    def may_take(self, now: float, term: float = TERM) -> bool:
+    def is_expired(self, now: float, lease_seconds: float = LEASE_SECONDS) -> bool:
         """Return whether the node's lease has expired, including the takeover margin.
 
         The takeover commit must still check that the node has not renewed since the last poll.
         """
-        return self.seconds(now) >= term + LATE
+        return self.silent_seconds(now) >= lease_seconds + TAKEOVER_MARGIN_SECONDS
 
-    def due(self, term: float) -> float:
+    def takeover_time(self, lease_seconds: float) -> float:
         """Return the earliest time at which a poll can find the lease expired."""
-        return self._since + term + LATE
+        return self._since + lease_seconds + TAKEOVER_MARGIN_SECONDS
 
-    def quiet(self, now: float) -> bool:
+    def is_suspect(self, now: float) -> bool:
         """Return whether the node has missed a heartbeat, though its lease may still be valid."""
-        return self.seconds(now) > GAP
+        return self.silent_seconds(now) > MAX_POLL_GAP_SECONDS
 
 
-def lost(silent: Collection[str], quiet: Collection[str], nodes: Collection[str]) -> frozenset[str]:
+def fenceable_nodes(
+    expired: Collection[str], suspect: Collection[str], nodes: Collection[str]
+) -> frozenset[str]:
     """Return the *expired* nodes that may be fenced without an operator's confirmation.
 
     If half or more are expired or *suspect*, a partition is likelier and none is returned. Suspects
     count because nodes that fail together do not expire at the same moment.
     """
-    return frozenset(silent) if 2 * len({*silent, *quiet}) < len(nodes) else frozenset()
+    return frozenset(expired) if 2 * len({*expired, *suspect}) < len(nodes) else frozenset()

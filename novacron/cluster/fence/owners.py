@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from novacron.cluster.fence.heart import BEATS
+from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX
 from novacron.cluster.state.store import Delete, Expect, Put, Revision, StateStore
 from novacron.record import Record
 
-NOBODY = ""
+UNOWNED = ""
 """The owner of a resource that any capable node may take."""
 
 
@@ -30,8 +30,8 @@ class Owners:
         self._node = node
         self._prefix = prefix
 
-    async def find(self, thing: str) -> Owner | None:
-        entry = await self._store.get(self._key(thing))
+    async def find(self, resource: str) -> Owner | None:
+        entry = await self._store.get(self._key(resource))
         return None if entry is None else Owner(entry.value.decode(), entry.revision)
 
     async def all(self) -> dict[str, Owner]:
@@ -43,26 +43,28 @@ class Owners:
         }
 
     async def claim(
-        self, thing: str, *also: Put, only_if: Sequence[Expect] = ()
+        self, resource: str, *also: Put, only_if: Sequence[Expect] = ()
     ) -> Revision | None:
         """Claim a new *resource*, committing *also*; return the token, or None on a conflict."""
-        return await self._own(thing, [Expect(self._key(thing), None), *only_if], self._node, also)
+        return await self._set_owner(
+            resource, [Expect(self._key(resource), None), *only_if], self._node, also
+        )
 
-    async def hand_over(self, thing: str, token: Revision, to: str) -> Revision | None:
+    async def transfer(self, resource: str, token: Revision, to: str) -> Revision | None:
         """Transfer ownership to node *to*; return the new token, or None if *token* is stale."""
-        return await self._own(thing, [Expect(self._key(thing), token)], to)
+        return await self._set_owner(resource, [Expect(self._key(resource), token)], to)
 
-    async def release(self, thing: str, token: Revision, *also: Delete) -> bool:
+    async def release(self, resource: str, token: Revision, *also: Delete) -> bool:
         """Delete the ownership record; return False if *token* is stale."""
-        key = self._key(thing)
+        key = self._key(resource)
         return await self._store.commit([Expect(key, token)], [Delete(key), *also]) is not None
 
-    async def note(self, thing: str, token: Revision, *changes: Put) -> bool:
+    async def commit_as_owner(self, resource: str, token: Revision, *changes: Put) -> bool:
         """Commit *changes* only while *token* is current; return False if it is stale."""
-        return await self._store.commit([Expect(self._key(thing), token)], changes) is not None
+        return await self._store.commit([Expect(self._key(resource), token)], changes) is not None
 
-    async def take(
-        self, thing: str, owner: Owner, fence: Revision | None = None, *also: Put
+    async def take_over(
+        self, resource: str, owner: Owner, fence: Revision | None = None, *also: Put
     ) -> Revision | None:
         """Take over an unowned or fenced node's resource and return the new token.
 
@@ -71,15 +73,15 @@ class Owners:
         Args:
           fence: The revision from :meth:`.FailureDetector.fence`; required unless it is unowned.
         """
-        expected = [Expect(self._key(thing), owner.token)]
-        if owner.node != NOBODY:
-            expected.append(Expect(BEATS + owner.node, fence))
-        return await self._own(thing, expected, self._node, also)
+        expected = [Expect(self._key(resource), owner.token)]
+        if owner.node != UNOWNED:
+            expected.append(Expect(HEARTBEAT_PREFIX + owner.node, fence))
+        return await self._set_owner(resource, expected, self._node, also)
 
-    async def _own(
-        self, thing: str, expected: list[Expect], node: str, also: Sequence[Put] = ()
+    async def _set_owner(
+        self, resource: str, expected: list[Expect], node: str, also: Sequence[Put] = ()
     ) -> Revision | None:
-        return await self._store.commit(expected, [Put(self._key(thing), node.encode()), *also])
+        return await self._store.commit(expected, [Put(self._key(resource), node.encode()), *also])
 
-    def _key(self, thing: str) -> str:
-        return f"{self._prefix}{thing}"
+    def _key(self, resource: str) -> str:
+        return f"{self._prefix}{resource}"

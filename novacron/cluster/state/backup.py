@@ -21,20 +21,20 @@ import trio
 from novacron import documents
 from novacron.cluster.collections.collection import PREFIX, VOTERS_ONLY_PREFIX, prefix_of
 from novacron.cluster.state import backup_file
-from novacron.cluster.state.backup_file import MOST_FILE_BYTES, Backup, refused
+from novacron.cluster.state.backup_file import MAX_FILE_BYTES, Backup, restore_error
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import next_epoch
 from novacron.cluster.state.errors import (
     BackupInvalidError,
-    StateAwayError,
     StateError,
-    voter_required,
+    StateUnavailableError,
+    voter_required_error,
 )
-from novacron.cluster.state.etcd.engine import EtcdEngine, raise_epoch
+from novacron.cluster.state.etcd.engine import EtcdEngine, set_epoch
 from novacron.cluster.state.store import (
-    LARGEST_VALUE,
-    STARTED_OVER,
-    WITHIN,
+    DEFAULT_TIMEOUT_SECONDS,
+    MAX_VALUE_BYTES,
+    STARTED_OVER_KEY,
     Entry,
     Expect,
     Put,
@@ -45,14 +45,17 @@ from novacron.component import JsonObject
 if TYPE_CHECKING:
     from novacron.cluster.state.service import Service
 
-PART_BYTES: Final = 512 * 1024
-MOST_TRANSFERS: Final = 2
+CHUNK_BYTES: Final = 512 * 1024
+MAX_TRANSFERS: Final = 2
 """Files held in memory per direction; a new one evicts the oldest."""
-BATCH_RECORDS: Final = 50
-ATTEMPTS: Final = 10
+MAX_BATCH_RECORDS: Final = 50
+MAX_ATTEMPTS: Final = 10
 _API_TOKENS: Final = f"{VOTERS_ONLY_PREFIX}api-tokens/"
 _VMS: Final = f"{PREFIX}vms/"
-_GRANT_NOTHING: Final = (f"{VOTERS_ONLY_PREFIX}certificates/", f"{VOTERS_ONLY_PREFIX}revocations/")
+_RESTORABLE_TRUST_PREFIXES: Final = (
+    f"{VOTERS_ONLY_PREFIX}certificates/",
+    f"{VOTERS_ONLY_PREFIX}revocations/",
+)
 """The other voter-only collections hold tokens, and a missing token may have been revoked or used.
 """
 
@@ -72,30 +75,30 @@ class Backups:
         """
         if not id:
             # Read first, so that a state reset in between is not taken to predate the backup.
-            started_over = await self._started_over()
+            started_over = await self._read_reset_marker()
             listing = await self._service.store.list(PREFIX)
             records = {entry.key: entry.value for entry in listing.entries}
             backup = Backup(self._clusters[0], time(), started_over, records)
             made = await trio.to_thread.run_sync(backup_file.encode, backup)
-            id = _hold(self._downloads, (made, len(records)))
+            id = _register_transfer(self._downloads, (made, len(records)))
         if id not in self._downloads:
-            raise _unknown_transfer()
+            raise _unknown_transfer_error()
         data, count = self._downloads[id]
-        if offset + PART_BYTES >= len(data):
+        if offset + CHUNK_BYTES >= len(data):
             del self._downloads[id]
         return {"id": id, "size_bytes": len(data), "records": count}, data[
-            offset : offset + PART_BYTES
+            offset : offset + CHUNK_BYTES
         ]
 
     def upload(self, id: str, offset: int, data: bytes) -> str:
         """Append a chunk to upload *id*, or start one; return its id. Raises BackupInvalidError."""
-        id = id or _hold(self._uploads, bytearray())
+        id = id or _register_transfer(self._uploads, bytearray())
         received = self._uploads.get(id)
         if received is None or len(received) != offset:
-            raise _unknown_transfer()
-        if offset + len(data) > MOST_FILE_BYTES:
+            raise _unknown_transfer_error()
+        if offset + len(data) > MAX_FILE_BYTES:
             del self._uploads[id]
-            raise refused("the file exceeds the maximum backup size of 64 MiB")
+            raise restore_error("the file exceeds the maximum backup size of 64 MiB")
         received += data
         return id
 
@@ -106,27 +109,27 @@ class Backups:
         """
         service = self._service
         if id not in self._uploads:
-            raise _unknown_transfer()
+            raise _unknown_transfer_error()
         backup = await trio.to_thread.run_sync(backup_file.decode, bytes(self._uploads[id]))
         if backup.cluster not in self._clusters or not 0 <= backup.created < 2**35:
-            raise refused("the backup belongs to another cluster")
+            raise restore_error("the backup belongs to another cluster")
         if not service.collections.is_voter():
-            raise voter_required()
+            raise voter_required_error()
         async with self._restoring:
             # Unless the state was replaced, a missing token was revoked or has expired.
-            replaced = await self._started_over() != backup.started_over
+            replaced = await self._read_reset_marker() != backup.started_over
             # A single node that lost state/ starts afresh without a reset marker.
             replaced = replaced or not (await service.store.list(_API_TOKENS)).entries
             restored: Counter[str] = Counter()
-            for _ in range(ATTEMPTS):
+            for _ in range(MAX_ATTEMPTS):
                 live = {entry.key: entry for entry in (await service.store.list(PREFIX)).entries}
                 puts, tokens_left_out = await trio.to_thread.run_sync(
-                    _plan, backup.records, live, with_tokens and replaced
+                    _plan_restore, backup.records, live, with_tokens and replaced
                 )
-                if await self._apply(puts, live, restored, dry_run=dry_run):
+                if await self._write_records(puts, live, restored, dry_run=dry_run):
                     break
             else:
-                raise StateAwayError(
+                raise StateUnavailableError(
                     "the restore is incomplete",
                     why="other nodes keep changing the records",
                     remedy="repeat the restore",
@@ -135,18 +138,18 @@ class Backups:
                 await self._begin_epoch()
                 self._uploads.pop(id, None)
         return {
-            "created": documents.to_text(backup.created),
+            "created": documents.format_time(backup.created),
             "records": len(backup.records),
             "restored": dict(restored),
             "tokens_left_out": tokens_left_out if replaced else 0,
             "dry_run": dry_run,
         }
 
-    async def _apply(
+    async def _write_records(
         self, puts: list[Put], live: Mapping[str, Entry], restored: Counter[str], *, dry_run: bool
     ) -> bool:
         """Write the restored records in batches; return False on a concurrent change."""
-        for batch in _batches(puts):
+        for batch in _split_into_batches(puts):
             expected = [
                 Expect(key, live[key].revision if key in live else None) for key, _ in batch
             ]
@@ -157,40 +160,40 @@ class Backups:
 
     async def _begin_epoch(self) -> None:
         """Start a new epoch, so that every node lists the records again and corrects its own."""
-        failure: StateError = StateAwayError("this node does not store the cluster state")
+        failure: StateError = StateUnavailableError("this node does not store the cluster state")
         for engine in self._service.engines():
             try:
-                with trio.move_on_after(WITHIN):
+                with trio.move_on_after(DEFAULT_TIMEOUT_SECONDS):
                     if isinstance(engine, EmbeddedState):
                         return await engine.begin_epoch()
                     if isinstance(engine, EtcdEngine):
-                        _, revision = await engine.get(STARTED_OVER, eventual=False)
-                        return await raise_epoch(engine.member, next_epoch(revision.epoch))
+                        _, revision = await engine.get(STARTED_OVER_KEY, eventual=False)
+                        return await set_epoch(engine.member, next_epoch(revision.epoch))
             except StateError as exc:
                 failure = exc
         raise failure
 
-    async def _started_over(self) -> str:
-        entry = await self._service.store.get(STARTED_OVER)
+    async def _read_reset_marker(self) -> str:
+        entry = await self._service.store.get(STARTED_OVER_KEY)
         return "" if entry is None else entry.value.decode()
 
 
-def _plan(
+def _plan_restore(
     records: Mapping[str, bytes], live: Mapping[str, Entry], with_tokens: bool
 ) -> tuple[list[Put], int]:
     """Return the records to restore and the number of valid API tokens that were skipped."""
     puts, tokens_left_out = [], 0
     for key, value in records.items():
         if not key.startswith(PREFIX):
-            raise refused(f"the backup contains the invalid key {key[:64]!r}")
+            raise restore_error(f"the backup contains the invalid key {key[:64]!r}")
         check_commit((), [Put(key, value)])
         if key.startswith(_API_TOKENS):
-            token = _fields(value)
+            token = _parse_json_object(value)
             if key in live:
                 # The state may have been reset from a replica that missed the revocation.
-                if token.get("revoked") and not _fields(live[key].value).get("revoked"):
+                if token.get("revoked") and not _parse_json_object(live[key].value).get("revoked"):
                     puts.append(Put(key, value))
-            elif not token.get("revoked") and _expiry(token) > time():
+            elif not token.get("revoked") and _token_expiry(token) > time():
                 if with_tokens:
                     puts.append(Put(key, value))
                 else:
@@ -199,15 +202,15 @@ def _plan(
             continue
         elif key.startswith(_VMS):
             # "missing" lets `vm recover` assume that the VM is not running, which may be stale.
-            vm = _fields(value)
+            vm = _parse_json_object(value)
             cleared = json.dumps(vm | {"missing": False}).encode()
             puts.append(Put(key, cleared if vm.get("missing") else value))
-        elif key.startswith(_GRANT_NOTHING) or not key.startswith(VOTERS_ONLY_PREFIX):
+        elif key.startswith(_RESTORABLE_TRUST_PREFIXES) or not key.startswith(VOTERS_ONLY_PREFIX):
             puts.append(Put(key, value))
     return puts, tokens_left_out
 
 
-def _fields(value: bytes) -> dict[str, Any]:
+def _parse_json_object(value: bytes) -> dict[str, Any]:
     try:
         found = json.loads(value)
     except (ValueError, RecursionError):
@@ -215,16 +218,16 @@ def _fields(value: bytes) -> dict[str, Any]:
     return found if isinstance(found, dict) else {}
 
 
-def _expiry(token: Mapping[str, Any]) -> float:
+def _token_expiry(token: Mapping[str, Any]) -> float:
     expires = token.get("expires")
     return expires if isinstance(expires, int | float) else math.inf
 
 
-def _batches(puts: Sequence[Put]) -> Iterator[list[Put]]:
+def _split_into_batches(puts: Sequence[Put]) -> Iterator[list[Put]]:
     batch: list[Put] = []
     size = 0
     for put in puts:
-        if batch and (len(batch) == BATCH_RECORDS or size + len(put.value) > LARGEST_VALUE):
+        if batch and (len(batch) == MAX_BATCH_RECORDS or size + len(put.value) > MAX_VALUE_BYTES):
             yield batch
             batch, size = [], 0
         batch.append(put)
@@ -233,15 +236,15 @@ def _batches(puts: Sequence[Put]) -> Iterator[list[Put]]:
         yield batch
 
 
-def _hold(transfers: dict[str, Any], content: object) -> str:
-    while len(transfers) >= MOST_TRANSFERS:
+def _register_transfer(transfers: dict[str, Any], content: object) -> str:
+    while len(transfers) >= MAX_TRANSFERS:
         del transfers[next(iter(transfers))]
     id = secrets.token_hex(8)
     transfers[id] = content
     return id
 
 
-def _unknown_transfer() -> BackupInvalidError:
+def _unknown_transfer_error() -> BackupInvalidError:
     return BackupInvalidError(
         "the backup transfer was interrupted",
         why="a chunk is missing, the node restarted, or newer transfers evicted it",

@@ -15,8 +15,8 @@ from novacron.record import Record
 
 MAGIC: Final = b"NOVACRON CLUSTER BACKUP "
 VERSION: Final = 1
-MOST_FILE_BYTES: Final = 64 * 1024**2
-MOST_CONTENT_BYTES: Final = 256 * 1024**2
+MAX_FILE_BYTES: Final = 64 * 1024**2
+MAX_CONTENT_BYTES: Final = 256 * 1024**2
 _DIGEST_BYTES: Final = 32
 
 
@@ -36,7 +36,7 @@ def encode(backup: Backup) -> bytes:
     records = {key: base64.b64encode(value).decode() for key, value in backup.records.items()}
     content = json.dumps(backup._asdict() | {"records": records}).encode()
     body = MAGIC + f"{VERSION}\n".encode() + gzip.compress(content, 6, mtime=0)
-    if len(content) > MOST_CONTENT_BYTES or len(body) + _DIGEST_BYTES > MOST_FILE_BYTES:
+    if len(content) > MAX_CONTENT_BYTES or len(body) + _DIGEST_BYTES > MAX_FILE_BYTES:
         raise BackupInvalidError(
             "cannot back up the cluster",
             why="its records exceed 256 MiB, or 64 MiB compressed",
@@ -48,28 +48,28 @@ def encode(backup: Backup) -> bytes:
 def decode(data: bytes) -> Backup:
     """Parse and verify a backup file; raise BackupInvalidError if it is invalid. Blocks."""
     if not data.startswith(MAGIC):
-        raise refused("the file was not created by `novacron cluster backup`")
+        raise restore_error("the file was not created by `novacron cluster backup`")
     body, digest = data[:-_DIGEST_BYTES], data[-_DIGEST_BYTES:]
     version, _, compressed = body.removeprefix(MAGIC).partition(b"\n")
     if version.isdigit() and len(version) < 4 and int(version) > VERSION:
-        raise refused(f"the file has the newer format {int(version)}", "upgrade this node")
+        raise restore_error(f"the file has the newer format {int(version)}", "upgrade this node")
     if hashlib.sha256(body).digest() != digest:
-        raise refused(
+        raise restore_error(
             "checksum mismatch: the file is corrupt, truncated or was copied in text mode"
         )
     try:
         inflater = zlib.decompressobj(wbits=31)
-        content = inflater.decompress(compressed, MOST_CONTENT_BYTES + 1)
+        content = inflater.decompress(compressed, MAX_CONTENT_BYTES + 1)
         if not inflater.eof:
-            raise refused("the content is incomplete, or exceeds 256 MiB")
+            raise restore_error("the content is incomplete, or exceeds 256 MiB")
         found = json.loads(content)
         records = {key: base64.b64decode(value) for key, value in found["records"].items()}
         return Backup(
             str(found["cluster"]), float(found["created"]), str(found["started_over"]), records
         )
     except (zlib.error, ValueError, KeyError, TypeError, AttributeError, RecursionError) as exc:
-        raise refused(f"the content is unreadable ({type(exc).__name__})") from exc
+        raise restore_error(f"the content is unreadable ({type(exc).__name__})") from exc
 
 
-def refused(why: str, remedy: str = "use another backup") -> BackupInvalidError:
+def restore_error(why: str, remedy: str = "use another backup") -> BackupInvalidError:
     return BackupInvalidError("cannot restore the cluster's records", why=why, remedy=remedy)

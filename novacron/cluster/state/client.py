@@ -8,11 +8,12 @@ from typing import Final, Self
 
 import trio
 
-from novacron.cluster.state.commits import Commits
-from novacron.cluster.state.engine import NEVER, Commit, Engine, EngineWatch
-from novacron.cluster.state.errors import StateAwayError, StateError
+from novacron.cluster.state.commits import CommitBatcher
+from novacron.cluster.state.endpoints import MIN_BACKOFF_SECONDS, Attempts, Endpoints
+from novacron.cluster.state.engine import ZERO_REVISION, Commit, Engine, EngineWatch
+from novacron.cluster.state.errors import StateError, StateUnavailableError
 from novacron.cluster.state.store import (
-    WITHIN,
+    DEFAULT_TIMEOUT_SECONDS,
     Change,
     Delete,
     Entry,
@@ -25,9 +26,8 @@ from novacron.cluster.state.store import (
     check_commit,
     check_key,
 )
-from novacron.cluster.state.ways import PAUSE, Tries, Ways
 
-UNWATCHED: Final = 10.0
+WATCH_OPEN_TIMEOUT_SECONDS: Final = 10.0
 
 
 class StateClient(StateStore):
@@ -46,32 +46,32 @@ class StateClient(StateStore):
         new_epoch: Callable[[], None] = lambda: None,
     ) -> None:
         self._new_epoch = new_epoch
-        self._ways = Ways(engines)
-        self._commits = Commits(name, self._ways)
-        self._latest = NEVER
+        self._ways = Endpoints(engines)
+        self._commits = CommitBatcher(name, self._ways)
+        self._latest = ZERO_REVISION
 
     def forget_revisions(self) -> None:
         """Forget the latest revision seen, after switching to a state with other revisions."""
-        self._latest = NEVER
+        self._latest = ZERO_REVISION
 
     # --- Reading -----------------------------------------------------------------------------------
 
     async def get(
-        self, key: str, reads: Reads = "linearizable", *, within: float = WITHIN
+        self, key: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Entry | None:
         check_key(key)
         eventual = reads == "eventual"
 
         async def read(engine: Engine) -> Entry | None:
             entry, revision = await engine.get(key, eventual=eventual)
-            self._check_age(engine, revision, eventual=eventual)
+            self._check_not_stale(engine, revision, eventual=eventual)
             return entry
 
-        give_up = trio.current_time() + within
-        return await self._ways.ask(read, give_up, f"cannot read {key}", Tries())
+        deadline = trio.current_time() + within
+        return await self._ways.call_with_retry(read, deadline, f"cannot read {key}", Attempts())
 
     async def list(
-        self, prefix: str, reads: Reads = "linearizable", *, within: float = WITHIN
+        self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
         eventual = reads == "eventual"
 
@@ -85,28 +85,28 @@ class StateClient(StateStore):
                     entries, at = [], None
                     continue
                 if at is None:
-                    self._check_age(engine, page.revision, eventual=eventual)
+                    self._check_not_stale(engine, page.revision, eventual=eventual)
                     at = page.revision
                 entries += page.entries
                 if not page.more:
                     return Listing(tuple(entries), at)
 
-        give_up = trio.current_time() + within
-        return await self._ways.ask(read, give_up, f"cannot list {prefix}", Tries())
+        deadline = trio.current_time() + within
+        return await self._ways.call_with_retry(read, deadline, f"cannot list {prefix}", Attempts())
 
-    def _check_age(self, engine: Engine, revision: Revision, *, eventual: bool) -> None:
+    def _check_not_stale(self, engine: Engine, revision: Revision, *, eventual: bool) -> None:
         """Reject a linearizable read older than a revision that this node has already seen.
 
         An etcd 3.4 member that was paused may wrongly consider itself up to date.
         """
         if revision >= self._latest:
-            self._saw(revision)
+            self._track_revision(revision)
         elif not eventual:
-            raise StateAwayError(f"{engine.name} returned a stale revision")
+            raise StateUnavailableError(f"{engine.name} returned a stale revision")
 
-    def _saw(self, revision: Revision) -> None:
+    def _track_revision(self, revision: Revision) -> None:
         before, self._latest = self._latest, max(self._latest, revision)
-        if before != NEVER and revision.epoch > before.epoch:
+        if before != ZERO_REVISION and revision.epoch > before.epoch:
             self._new_epoch()
 
     # --- Changing ----------------------------------------------------------------------------------
@@ -116,25 +116,25 @@ class StateClient(StateStore):
         expected: Sequence[Expect],
         changes: Sequence[Put | Delete],
         *,
-        within: float = WITHIN,
+        within: float = DEFAULT_TIMEOUT_SECONDS,
     ) -> Revision | None:
         check_commit(expected, changes)
         what = f"cannot write {changes[0].key}" if changes else "cannot write to the cluster state"
         commit = Commit(tuple(expected), tuple(changes))
-        revision = await self._commits.make(commit, trio.current_time() + within, what)
+        revision = await self._commits.submit(commit, trio.current_time() + within, what)
         if revision is not None:
-            self._saw(revision)
+            self._track_revision(revision)
         return revision
 
     # --- Watching ----------------------------------------------------------------------------------
 
     def watch(self, prefix: str, after: Revision) -> _ResumingWatch:
         async def open_watch(position: Revision) -> EngineWatch:
-            return await self._ways.ask(
+            return await self._ways.call_with_retry(
                 lambda engine: engine.watch(prefix, position),
-                trio.current_time() + UNWATCHED,
+                trio.current_time() + WATCH_OPEN_TIMEOUT_SECONDS,
                 f"cannot watch {prefix}",
-                Tries(),
+                Attempts(),
             )
 
         return _ResumingWatch(open_watch, after)
@@ -152,9 +152,9 @@ class _ResumingWatch:
                 self._watch = await self._open_watch(self.position)
             try:
                 found, position = await self._watch.next()
-            except StateAwayError:
+            except StateUnavailableError:
                 await self._close()
-                await trio.sleep(PAUSE)
+                await trio.sleep(MIN_BACKOFF_SECONDS)
                 continue
             except StateError:
                 await self._close()

@@ -70,15 +70,15 @@ class State(Announcer, ObservableComponent):
         self._service: Service | None = None
         self._recovering = trio.Lock()
         self._ready = trio.Event()
-        self._wanted = trio.Event()
+        self._start_requested = trio.Event()
         self._opened = trio.Event()
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         if self._opened.is_set():
             # Replace the events only if they fired, so that existing waiters survive a restart.
-            self._wanted, self._opened = trio.Event(), trio.Event()
+            self._start_requested, self._opened = trio.Event(), trio.Event()
         for method in _METHODS:
-            self._network.register_handler(method, self._handler(method))
+            self._network.register_handler(method, self._make_handler(method))
         nursery.start_soon(self._run)
 
     async def announce(self) -> None:
@@ -113,14 +113,16 @@ class State(Announcer, ObservableComponent):
     @property
     def is_standalone(self) -> bool:
         """Whether this node has never had a peer or used the cluster state."""
-        return not (self._wanted.is_set() or self._has_used_state() or self._network.has_members)
+        return not (
+            self._start_requested.is_set() or self._has_used_state() or self._network.has_members
+        )
 
     def _has_used_state(self) -> bool:
         return self._data.state.exists() or self._data.voter_list.exists()
 
     async def service(self) -> Service:
         """Return the state service, starting it if necessary."""
-        self._wanted.set()
+        self._start_requested.set()
         await self._opened.wait()
         assert self._service is not None
         return self._service
@@ -131,9 +133,9 @@ class State(Announcer, ObservableComponent):
     async def describe(self) -> JsonObject:
         """Return the cluster status: the voters and the current fault tolerance."""
         service = await self.service()
-        from novacron.cluster.state.status import describe
+        from novacron.cluster.state.status import cluster_status
 
-        return await describe(service)
+        return await cluster_status(service)
 
     async def recover(self, *, others_stay_off: bool, start_over: bool = False) -> JsonObject:
         """Recover from quorum loss with this node's data, or reset the state; return the status.
@@ -142,11 +144,11 @@ class State(Announcer, ObservableComponent):
           VoterRefusedError: recovery is unsafe or unnecessary.
         """
         service = await self.service()
-        from novacron.cluster.state import founding
+        from novacron.cluster.state import bootstrap
         from novacron.cluster.state.voters.recovery import recover
 
         async with self._recovering:
-            action = founding.start_over if start_over else recover
+            action = bootstrap.start_over if start_over else recover
             await action(service, others_stay_off=others_stay_off)
         await service.mode.leave_gossip()
         return await self.describe()
@@ -159,20 +161,20 @@ class State(Announcer, ObservableComponent):
         await self._ready.wait()
         if not self._has_used_state():
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._wait_company)
-                await self._wanted.wait()
+                nursery.start_soon(self._wait_for_peer)
+                await self._start_requested.wait()
                 nursery.cancel_scope.cancel()
-        service = await trio.to_thread.run_sync(self._make)
+        service = await trio.to_thread.run_sync(self._create_service)
         await service.open()
         self._service = service
         self._opened.set()
         await service.run()
 
-    async def _wait_company(self) -> None:
+    async def _wait_for_peer(self) -> None:
         await self._network.wait_for_member()
-        self._wanted.set()
+        self._start_requested.set()
 
-    def _make(self) -> Service:
+    def _create_service(self) -> Service:
         from novacron.cluster.state.service import Service
 
         return Service(
@@ -184,14 +186,14 @@ class State(Announcer, ObservableComponent):
             self._address,
         )
 
-    def _handler(self, method: str) -> RequestHandler:
-        async def answer(session: PeerSession, body: bytes) -> bytes:
+    def _make_handler(self, method: str) -> RequestHandler:
+        async def handle_request(session: PeerSession, body: bytes) -> bytes:
             return await (await self.service()).handlers[method](session, body)
 
-        return answer
+        return handle_request
 
     async def health_check(self, depth: HealthDepth) -> Health:
-        trouble = self._service.trouble if self._service is not None else ""
+        trouble = self._service.health_problem if self._service is not None else ""
         if trouble:
             return Health(HealthState.DEGRADED, f"{trouble}; see novacron cluster status")
         return HEALTHY
@@ -201,7 +203,7 @@ class State(Announcer, ObservableComponent):
 
     async def drain(self) -> None:
         if self._service is not None:
-            self._service.serving.drain()
+            self._service.server.drain()
 
     async def shutdown(self) -> None:
         for method in _METHODS:

@@ -12,9 +12,24 @@ from typing import ClassVar, Final, TypeVar
 
 import trio
 
-from novacron.cluster.state.engine import PAGE, Commit, Outcome, Page, Ticket, next_epoch
-from novacron.cluster.state.errors import StateAwayError, StateFullError
-from novacron.cluster.state.store import Change, Delete, Entry, Expect, Put, Revision, compacted
+from novacron.cluster.state.engine import (
+    MAX_PAGE_ENTRIES,
+    Commit,
+    Outcome,
+    Page,
+    Ticket,
+    next_epoch,
+)
+from novacron.cluster.state.errors import StateFullError, StateUnavailableError
+from novacron.cluster.state.store import (
+    Change,
+    Delete,
+    Entry,
+    Expect,
+    Put,
+    Revision,
+    compacted_error,
+)
 from novacron.data_directory import DataDirectory
 from novacron.database.sqlite.host_file import HostFile
 from novacron.database.store import DatabaseFullError, DatabaseUnavailableError
@@ -22,8 +37,8 @@ from novacron.record import Record
 
 T = TypeVar("T")
 
-KEPT: Final = 10_000
-THIN_EVERY: Final = 1_000
+MAX_RETAINED_CHANGES: Final = 10_000
+COMPACT_EVERY_REVISIONS: Final = 1_000
 
 
 class Head(Record):
@@ -67,58 +82,58 @@ COMMIT;
         """Set during migration to etcd; writes are rejected."""
         self._commits = 0
         """Counted since the file was opened."""
-        self._news = trio.lowlevel.ParkingLot()
+        self._waiters = trio.lowlevel.ParkingLot()
 
     async def head(self) -> Head:
-        return await self._call(_head)
+        return await self._call(_read_head)
 
     async def get(self, key: str, *, eventual: bool) -> tuple[Entry | None, Revision]:
         def work(raw: sqlite3.Connection) -> tuple[Entry | None, Revision]:
-            head = _present(raw)
+            head = _current_head(raw)
             row = raw.execute(
                 "SELECT key, value, number FROM entry WHERE key = ?", (key,)
             ).fetchone()
-            return (_entry(head, row) if row else None), Revision(head.epoch, head.number)
+            return (_row_to_entry(head, row) if row else None), Revision(head.epoch, head.number)
 
-        return await self._use(work)
+        return await self._run_query(work)
 
     async def page(
         self, prefix: str, after: str, at: Revision | None, *, eventual: bool
     ) -> Page | None:
         def work(raw: sqlite3.Connection) -> Page | None:
-            head = _present(raw)
+            head = _current_head(raw)
             revision = Revision(head.epoch, head.number)
             if at is not None and at != revision:
                 return None
             rows = raw.execute(
                 "SELECT key, value, number FROM entry WHERE key >= ? AND key > ? AND key < ?"
                 " ORDER BY key LIMIT ?",
-                (prefix, after, _end(prefix), PAGE + 1),
+                (prefix, after, _prefix_end(prefix), MAX_PAGE_ENTRIES + 1),
             ).fetchall()
-            entries = tuple(_entry(head, row) for row in rows[:PAGE])
-            return Page(entries, revision, len(rows) > PAGE)
+            entries = tuple(_row_to_entry(head, row) for row in rows[:MAX_PAGE_ENTRIES])
+            return Page(entries, revision, len(rows) > MAX_PAGE_ENTRIES)
 
-        return await self._use(work)
+        return await self._run_query(work)
 
     async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
         def work(raw: sqlite3.Connection) -> Outcome:
             if self.frozen:
-                raise StateAwayError(self.name, why="the state is being migrated to etcd")
-            head = _present(raw)
+                raise StateUnavailableError(self.name, why="the state is being migrated to etcd")
+            head = _current_head(raw)
             row = raw.execute(
                 "SELECT request, made, number FROM writer WHERE name = ?", (ticket.writer,)
             ).fetchone()
-            request, told, number = row or ("", "", 0)
+            request, results, number = row or ("", "", 0)
             seen = Revision(head.epoch, number)
             if seen != ticket.seen:
                 done = request == ticket.request
-                return Outcome(seen, tuple(one == "1" for one in told) if done else None)
+                return Outcome(seen, tuple(one == "1" for one in results) if done else None)
             revision = Revision(head.epoch, head.number + 1)
             made = []
             for commit in commits:
-                made.append(all(_as_expected(raw, head, item) for item in commit.expected))
+                made.append(all(_revision_matches(raw, head, item) for item in commit.expected))
                 if made[-1]:
-                    _make(raw, revision.number, commit.changes)
+                    _write_changes(raw, revision.number, commit.changes)
             raw.execute("UPDATE head SET number = ?", (revision.number,))
             raw.execute(
                 "INSERT OR REPLACE INTO writer VALUES (?, ?, ?, ?)",
@@ -129,12 +144,12 @@ COMMIT;
                     revision.number,
                 ),
             )
-            if revision.number % THIN_EVERY == 0:
-                _thin(raw, revision.number - KEPT)
+            if revision.number % COMPACT_EVERY_REVISIONS == 0:
+                _compact(raw, revision.number - MAX_RETAINED_CHANGES)
             return Outcome(revision, tuple(made))
 
-        outcome = await self._use(work, changing=True)
-        self._wake()
+        outcome = await self._run_query(work, changing=True)
+        self._notify_watchers()
         return outcome
 
     async def watch(self, prefix: str, after: Revision) -> _Watch:
@@ -142,17 +157,17 @@ COMMIT;
         await watch.check()
         return watch
 
-    async def move_out(self) -> None:
+    async def mark_migrated(self) -> None:
         """Mark this file as obsolete because the state has migrated elsewhere."""
         await self._change(lambda raw: raw.execute("UPDATE head SET moved = 1").close())
-        self._wake()
+        self._notify_watchers()
 
     async def begin_epoch(self) -> None:
         """Start a new epoch, keeping all entries and forcing watchers to list them again."""
-        await self._use(self._restored, changing=True)
-        self._wake()
+        await self._run_query(self._after_recovery, changing=True)
+        self._notify_watchers()
 
-    async def begin_anew(self, epoch: int, entries: Sequence[tuple[str, bytes]]) -> None:
+    async def reset(self, epoch: int, entries: Sequence[tuple[str, bytes]]) -> None:
         """Replace the whole state with *entries*, in the given *epoch*."""
 
         def work(raw: sqlite3.Connection) -> None:
@@ -169,18 +184,18 @@ COMMIT;
         """Return the changes under *prefix* since *after*, or raise StateCompactedError."""
 
         def work(raw: sqlite3.Connection) -> tuple[list[Change], Revision]:
-            head = _present(raw)
+            head = _current_head(raw)
             if after.epoch != head.epoch or after.number < head.compacted:
-                raise compacted(prefix, after)
+                raise compacted_error(prefix, after)
             rows = raw.execute(
                 "SELECT key, value, number FROM change WHERE number > ? AND key >= ? AND key < ?"
                 " ORDER BY number",
-                (after.number, prefix, _end(prefix)),
+                (after.number, prefix, _prefix_end(prefix)),
             )
             found = [Change(key, value, Revision(head.epoch, n)) for key, value, n in rows]
             return found, Revision(head.epoch, head.number)
 
-        return await self._use(work)
+        return await self._run_query(work)
 
     @property
     def commits(self) -> int:
@@ -189,13 +204,15 @@ COMMIT;
     async def wait_commit(self, after: int) -> None:
         """Wait until :attr:`commits` exceeds *after*."""
         while self._commits == after:
-            await self._news.park()
+            await self._waiters.park()
 
-    def _wake(self) -> None:
+    def _notify_watchers(self) -> None:
         self._commits += 1
-        self._news.unpark_all()
+        self._waiters.unpark_all()
 
-    async def _use(self, work: Callable[[sqlite3.Connection], T], *, changing: bool = False) -> T:
+    async def _run_query(
+        self, work: Callable[[sqlite3.Connection], T], *, changing: bool = False
+    ) -> T:
         try:
             return await (self._change(work) if changing else self._call(work))
         except DatabaseFullError as exc:
@@ -205,12 +222,12 @@ COMMIT;
                 remedy="free up space on the disk that holds state/",
             ) from exc
         except DatabaseUnavailableError as exc:
-            raise StateAwayError(self.name, why=str(exc)) from exc
+            raise StateUnavailableError(self.name, why=str(exc)) from exc
 
-    def _restored(self, raw: sqlite3.Connection) -> None:
+    def _after_recovery(self, raw: sqlite3.Connection) -> None:
         # Revision numbers assigned since the backup will be reused.
         raw.execute(
-            "UPDATE head SET epoch = ?, compacted = number", (next_epoch(_head(raw).epoch),)
+            "UPDATE head SET epoch = ?, compacted = number", (next_epoch(_read_head(raw).epoch),)
         )
 
 
@@ -240,34 +257,34 @@ class _Watch:
 # --- In a worker thread ----------------------------------------------------------------------------
 
 
-def _head(raw: sqlite3.Connection) -> Head:
+def _read_head(raw: sqlite3.Connection) -> Head:
     return Head(*raw.execute("SELECT epoch, number, compacted, moved FROM head").fetchone())
 
 
-def _present(raw: sqlite3.Connection) -> Head:
+def _current_head(raw: sqlite3.Connection) -> Head:
     """Read the head row, raising StateUnavailableError if the state has migrated to etcd."""
-    head = _head(raw)
+    head = _read_head(raw)
     if head.moved:
-        raise StateAwayError("the local state file", why="the state has migrated to etcd")
+        raise StateUnavailableError("the local state file", why="the state has migrated to etcd")
     return head
 
 
-def _entry(head: Head, row: tuple[str, bytes, int]) -> Entry:
+def _row_to_entry(head: Head, row: tuple[str, bytes, int]) -> Entry:
     key, value, number = row
     return Entry(key, value, Revision(head.epoch, number))
 
 
-def _end(prefix: str) -> str:
+def _prefix_end(prefix: str) -> str:
     """Return an upper bound for the keys that start with *prefix*, which are printable ASCII."""
     return prefix + "\x7f"
 
 
-def _as_expected(raw: sqlite3.Connection, head: Head, item: Expect) -> bool:
+def _revision_matches(raw: sqlite3.Connection, head: Head, item: Expect) -> bool:
     row = raw.execute("SELECT number FROM entry WHERE key = ?", (item.key,)).fetchone()
     return item.revision == (Revision(head.epoch, row[0]) if row else None)
 
 
-def _make(raw: sqlite3.Connection, number: int, changes: Sequence[Put | Delete]) -> None:
+def _write_changes(raw: sqlite3.Connection, number: int, changes: Sequence[Put | Delete]) -> None:
     for change in changes:
         if isinstance(change, Put):
             raw.execute(
@@ -279,7 +296,7 @@ def _make(raw: sqlite3.Connection, number: int, changes: Sequence[Put | Delete])
         raw.execute("INSERT INTO change VALUES (?, ?, ?)", (number, change.key, value))
 
 
-def _thin(raw: sqlite3.Connection, until: int) -> None:
+def _compact(raw: sqlite3.Connection, until: int) -> None:
     """Discard the change history up to revision number *until*."""
     if until > 0:
         raw.execute("DELETE FROM change WHERE number <= ?", (until,))

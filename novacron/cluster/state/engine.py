@@ -13,8 +13,8 @@ from typing import Final, Protocol
 from novacron.cluster.state.store import Change, Delete, Entry, Expect, Put, Revision
 from novacron.record import Record
 
-PAGE: Final = 500
-NEVER: Final = Revision(0, 0)
+MAX_PAGE_ENTRIES: Final = 500
+ZERO_REVISION: Final = Revision(0, 0)
 """Precedes every real revision, since no state has epoch 0."""
 
 

@@ -31,14 +31,14 @@ class VoterRequiredError(StateInvalidError):
     code: ClassVar[str] = "state.voter_required"
 
 
-def voter_required() -> VoterRequiredError:
+def voter_required_error() -> VoterRequiredError:
     return VoterRequiredError(
         "only a voter can change the cluster's tokens, certificates and voters",
         remedy="run the command on a voter; `novacron cluster status` lists them",
     )
 
 
-class StateAwayError(StateError, TransientError):
+class StateUnavailableError(StateError, TransientError):
     """No voter is reachable, or there is no quorum. Nothing was changed."""
 
     code: ClassVar[str] = "state.away"

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 
 import trio
 
-from novacron.cluster.state.errors import StateAwayError
+from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.gossip.store import PREFIX
-from novacron.cluster.state.mode import PROBE, Mode
+from novacron.cluster.state.mode import PROBE_KEY, Mode
 from novacron.cluster.state.store import (
-    WITHIN,
+    DEFAULT_TIMEOUT_SECONDS,
     Delete,
     Entry,
     Expect,
@@ -29,48 +29,50 @@ from novacron.cluster.state.store import (
 
 
 class HybridStore(StateStore):
-    def __init__(self, decided: StateStore, gossip: StateStore, mode: Mode) -> None:
-        self._decided = decided
+    def __init__(self, consensus: StateStore, gossip: StateStore, mode: Mode) -> None:
+        self._consensus = consensus
         self._gossip = gossip
         self._mode = mode
 
     async def get(
-        self, key: str, reads: Reads = "linearizable", *, within: float = WITHIN
+        self, key: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Entry | None:
-        return await self._side(key).get(key, reads, within=within)
+        return await self._store_for(key).get(key, reads, within=within)
 
     async def list(
-        self, prefix: str, reads: Reads = "linearizable", *, within: float = WITHIN
+        self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
-        return await self._side(prefix).list(prefix, reads, within=within)
+        return await self._store_for(prefix).list(prefix, reads, within=within)
 
     def watch(self, prefix: str, after: Revision) -> Watch:
-        return self._side(prefix).watch(prefix, after)
+        return self._store_for(prefix).watch(prefix, after)
 
     async def commit(
         self,
         expected: Sequence[Expect],
         changes: Sequence[Put | Delete],
         *,
-        within: float = WITHIN,
+        within: float = DEFAULT_TIMEOUT_SECONDS,
     ) -> Revision | None:
         if any(item.key.startswith(PREFIX) for item in (*expected, *changes)):
             return await self._gossip.commit(expected, changes, within=within)
-        give_up = trio.current_time() + within
-        if self._mode.why_gossip:
+        deadline = trio.current_time() + within
+        if self._mode.gossip_reason:
             # Probe first: without a leader, a write may be applied long after its caller gave up.
             # Do not wait for gossip mode to end, though: VMs stay frozen until a heartbeat
             # succeeds.
             check_commit(expected, changes)
             try:
-                await self._decided.get(PROBE, within=within)
-            except StateAwayError as exc:
-                raise StateAwayError(
+                await self._consensus.get(PROBE_KEY, within=within)
+            except StateUnavailableError as exc:
+                raise StateUnavailableError(
                     "cannot write to the cluster state in gossip mode",
                     why=exc.why,
                     remedy="run `novacron cluster status` to see which voters to bring back",
                 ) from exc
-        return await self._decided.commit(expected, changes, within=give_up - trio.current_time())
+        return await self._consensus.commit(
+            expected, changes, within=deadline - trio.current_time()
+        )
 
-    def _side(self, key: str) -> StateStore:
-        return self._gossip if key.startswith(PREFIX) else self._decided
+    def _store_for(self, key: str) -> StateStore:
+        return self._gossip if key.startswith(PREFIX) else self._consensus

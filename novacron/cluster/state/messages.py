@@ -34,10 +34,10 @@ SEAT: Final = "state.seat"
 GOSSIP: Final = "state.gossip"
 REST: Final = "state.rest"
 
-FULL: Final = 640 * 1024
+MAX_RESPONSE_BYTES: Final = 640 * 1024
 """Bytes of values per response; one more value still fits in a frame."""
 
-_KINDS: Final = {
+_ERRORS_BY_CODE: Final = {
     kind.code: kind
     for kind in vars(errors).values()
     if isinstance(kind, type) and issubclass(kind, StateError)
@@ -63,7 +63,7 @@ class Keepers(Record):
     """The range of origins of the states that this one continues or replaces."""
 
     @property
-    def began(self) -> int:
+    def origin_epoch(self) -> int:
         return self.origin or self.epoch
 
 
@@ -114,13 +114,13 @@ def unpack(body: bytes) -> dict[str, Any]:
     try:
         found = decode_payload(body)
     except ViolationError as exc:
-        raise _bad(str(exc)) from exc
+        raise _invalid_message_error(str(exc)) from exc
     if not isinstance(found, dict):
-        raise _bad("the body is not a map")
+        raise _invalid_message_error("the body is not a map")
     return found
 
 
-def failed(error: NovaCronError) -> dict[str, Any]:
+def error_response(error: NovaCronError) -> dict[str, Any]:
     return {
         "error": error.code,
         "what": error.what[:300],
@@ -129,66 +129,68 @@ def failed(error: NovaCronError) -> dict[str, Any]:
     }
 
 
-def raise_failure(answer: Mapping[str, Any]) -> None:
+def raise_for_error(response: Mapping[str, Any]) -> None:
     """Raise the error in a peer's *response*, if it has one."""
-    if "error" in answer:
-        kind = _KINDS.get(answer["error"], StateError)
-        raise kind(str(answer["what"]), why=str(answer["why"]), remedy=str(answer["remedy"]))
+    if "error" in response:
+        kind = _ERRORS_BY_CODE.get(response["error"], StateError)
+        raise kind(str(response["what"]), why=str(response["why"]), remedy=str(response["remedy"]))
 
 
 # --- Records in bodies -------------------------------------------------------------------------------
 
 
-def entry_row(entry: Entry) -> list[Any]:
+def encode_entry(entry: Entry) -> list[Any]:
     return [entry.key, entry.value, *entry.revision]
 
 
-def read_entry(row: Sequence[Any]) -> Entry:
+def decode_entry(row: Sequence[Any]) -> Entry:
     key, value, *revision = row
-    return Entry(_text(key), _bytes(value), read_revision(revision))
+    return Entry(_expect_str(key), _expect_bytes(value), decode_revision(revision))
 
 
-def change_row(change: Change) -> list[Any]:
+def encode_change(change: Change) -> list[Any]:
     return [change.key, change.value, *change.revision]
 
 
-def read_change(row: Sequence[Any]) -> Change:
+def decode_change(row: Sequence[Any]) -> Change:
     key, value, *revision = row
-    return Change(_text(key), None if value is None else _bytes(value), read_revision(revision))
+    return Change(
+        _expect_str(key), None if value is None else _expect_bytes(value), decode_revision(revision)
+    )
 
 
-def commit_row(commit: Commit) -> list[Any]:
+def encode_commit(commit: Commit) -> list[Any]:
     return [
         [[item.key, *(item.revision or ())] for item in commit.expected],
         [list(change) for change in commit.changes],
     ]
 
 
-def read_commit(row: Sequence[Any]) -> Commit:
+def decode_commit(row: Sequence[Any]) -> Commit:
     expected, changes = row
-    return Commit(tuple(map(_read_expect, expected)), tuple(map(_read_operation, changes)))
+    return Commit(tuple(map(_decode_expect, expected)), tuple(map(_decode_operation, changes)))
 
 
-def _read_expect(row: Sequence[Any]) -> Expect:
+def _decode_expect(row: Sequence[Any]) -> Expect:
     key, *revision = row
-    return Expect(_text(key), read_revision(revision) if revision else None)
+    return Expect(_expect_str(key), decode_revision(revision) if revision else None)
 
 
-def _read_operation(row: Sequence[Any]) -> Put | Delete:
+def _decode_operation(row: Sequence[Any]) -> Put | Delete:
     if len(row) == 1:
-        return Delete(_text(row[0]))
+        return Delete(_expect_str(row[0]))
     key, value = row
-    return Put(_text(key), _bytes(value))
+    return Put(_expect_str(key), _expect_bytes(value))
 
 
-def read_revision(row: Sequence[Any]) -> Revision:
+def decode_revision(row: Sequence[Any]) -> Revision:
     epoch, number = row
     if type(epoch) is not int or type(number) is not int:
-        raise _bad("a revision must be two integers")
+        raise _invalid_message_error("a revision must be two integers")
     return Revision(epoch, number)
 
 
-def about_body(about: About) -> bytes:
+def encode_report(about: About) -> bytes:
     keepers = about.keepers
     body = about._asdict()
     if keepers is not None:
@@ -197,37 +199,39 @@ def about_body(about: About) -> bytes:
     return encode_payload(body)
 
 
-def read_about(body: bytes) -> About:
+def decode_report(body: bytes) -> About:
     found = unpack(body)
     keepers = found["keepers"]
-    about = About._read(found | {"keepers": None if keepers is None else read_keepers(keepers)})
+    about = About._read(
+        found | {"keepers": None if keepers is None else decode_voter_list(keepers)}
+    )
     if type(about.revision) is not int:
-        raise _bad("the revision is not an integer")
-    _text(about.bound_url)
+        raise _invalid_message_error("the revision is not an integer")
+    _expect_str(about.bound_url)
     return about
 
 
-def read_keepers(found: Mapping[str, Any]) -> Keepers:
-    read_revision((found["epoch"], found["number"]))
-    nodes = tuple(_text(node) for node in found["nodes"])
-    copies = tuple(_text(node) for node in found["copies"])
+def decode_voter_list(found: Mapping[str, Any]) -> Keepers:
+    decode_revision((found["epoch"], found["number"]))
+    nodes = tuple(_expect_str(node) for node in found["nodes"])
+    copies = tuple(_expect_str(node) for node in found["copies"])
     keepers = Keepers._read({**found, "nodes": nodes, "copies": copies})
     if any(type(epoch) is not int for epoch in keepers[5:]):
-        raise _bad("an epoch is not an integer")
+        raise _invalid_message_error("an epoch is not an integer")
     return keepers
 
 
-def _text(value: Any) -> str:
+def _expect_str(value: Any) -> str:
     if type(value) is not str:
-        raise _bad("a key is not a string")
+        raise _invalid_message_error("a key is not a string")
     return value
 
 
-def _bytes(value: Any) -> bytes:
+def _expect_bytes(value: Any) -> bytes:
     if type(value) is not bytes:
-        raise _bad("a value is not a byte string")
+        raise _invalid_message_error("a value is not a byte string")
     return value
 
 
-def _bad(why: str) -> StateInvalidError:
+def _invalid_message_error(why: str) -> StateInvalidError:
     return StateInvalidError("a peer sent an invalid cluster state message", why=why)

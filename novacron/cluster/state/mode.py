@@ -19,17 +19,17 @@ _GOSSIP_MODE: Final = Gauge(
     "novacron_state_gossip_mode",
     "1 while this node is in gossip mode: no leader is reachable, or dwcp.ass.mode forces it.",
 )
-LEADERLESS: Final = 5.0
+LEADER_TIMEOUT_SECONDS: Final = 5.0
 """Time without a leader before gossip mode starts; an election takes 1 to 3 s."""
-GOOD_READS: Final = 3
+PROBES_TO_RECOVER: Final = 3
 """Consecutive successful probes that end gossip mode."""
-READ_EVERY: Final = 1.0
-MERGE_WITHIN: Final = 2.0
-PROBE: Final = "cluster/probe"
+PROBE_INTERVAL_SECONDS: Final = 1.0
+SYNC_TIMEOUT_SECONDS: Final = 2.0
+PROBE_KEY: Final = "cluster/probe"
 """Never written. Only a leader can confirm that it is absent."""
-RECORD: Final = "mode"
+MODE_KEY: Final = "mode"
 """Exists while a node is in gossip mode; the value is the reason."""
-CHOSEN: Final = "dwcp.ass.mode is gossip"
+FORCED_GOSSIP_REASON: Final = "dwcp.ass.mode is gossip"
 
 
 class Mode:
@@ -40,51 +40,53 @@ class Mode:
       forced: Stay in gossip mode even if a leader is reachable.
     """
 
-    def __init__(self, decided: StateStore, gossip: GossipStore, *, chosen: bool = False) -> None:
-        self.chosen = chosen
-        self.why_gossip = CHOSEN if chosen else ""
+    def __init__(self, consensus: StateStore, gossip: GossipStore, *, forced: bool = False) -> None:
+        self.forced = forced
+        self.gossip_reason = FORCED_GOSSIP_REASON if forced else ""
         """Empty outside gossip mode."""
-        self._decided = decided
+        self._consensus = consensus
         self._gossip = gossip
 
     async def run(self) -> None:
-        await self._set(self.why_gossip)
+        await self._set_gossip_reason(self.gossip_reason)
         good = 0
-        while not self.chosen:
+        while not self.forced:
             try:
-                await self._decided.get(PROBE, within=LEADERLESS)
+                await self._consensus.get(PROBE_KEY, within=LEADER_TIMEOUT_SECONDS)
             except StateError as exc:
                 good = 0
-                if not self.why_gossip:
+                if not self.gossip_reason:
                     last = exc.why or exc.what
-                    await self._set(f"no leader has responded for {LEADERLESS:g} s ({last})")
-                    logger.warning("switching to gossip mode: %s", self.why_gossip)
+                    await self._set_gossip_reason(
+                        f"no leader has responded for {LEADER_TIMEOUT_SECONDS:g} s ({last})"
+                    )
+                    logger.warning("switching to gossip mode: %s", self.gossip_reason)
             else:
                 good += 1
-                if good >= GOOD_READS:
+                if good >= PROBES_TO_RECOVER:
                     await self.leave_gossip()
-            await trio.sleep(READ_EVERY)
+            await trio.sleep(PROBE_INTERVAL_SECONDS)
 
     async def leave_gossip(self) -> None:
         """Leave gossip mode, after syncing with peers that may have been partitioned."""
-        if self.why_gossip and not self.chosen:
+        if self.gossip_reason and not self.forced:
             exchange = self._gossip.exchange
-            await exchange.merge(exchange.others(), MERGE_WITHIN)
-            await self._set("")
+            await exchange.sync_with(exchange.refresh_peers(), SYNC_TIMEOUT_SECONDS)
+            await self._set_gossip_reason("")
             logger.info("a leader is reachable again; leaving gossip mode")
 
     async def others_in_gossip(self) -> list[str]:
         """Return the ids of the connected peers that report being in gossip mode."""
         return [
             id
-            for id in self._gossip.exchange.connected()
-            if await self._gossip.get(prefix_of(id) + RECORD, "eventual") is not None
+            for id in self._gossip.exchange.connected_peers()
+            if await self._gossip.get(prefix_of(id) + MODE_KEY, "eventual") is not None
         ]
 
-    async def _set(self, why: str) -> None:
-        self.why_gossip = why
+    async def _set_gossip_reason(self, why: str) -> None:
+        self.gossip_reason = why
         _GOSSIP_MODE.set(float(bool(why)))
-        key = self._gossip.own + RECORD
+        key = self._gossip.own_prefix + MODE_KEY
         # The record is for display only.
         with suppress(StateFullError):
             await (self._gossip.put(key, why.encode()) if why else self._gossip.delete(key))

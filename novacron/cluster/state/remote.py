@@ -6,17 +6,17 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final, Protocol
 
 from novacron.cluster.state.engine import Commit, Outcome, Page, Ticket
-from novacron.cluster.state.errors import StateAwayError, StateUnknownError
+from novacron.cluster.state.errors import StateUnavailableError, StateUnknownError
 from novacron.cluster.state.messages import (
     READ,
     WATCH,
     WRITE,
-    commit_row,
+    decode_change,
+    decode_entry,
+    decode_revision,
+    encode_commit,
     pack,
-    raise_failure,
-    read_change,
-    read_entry,
-    read_revision,
+    raise_for_error,
     unpack,
 )
 from novacron.cluster.state.store import Change, Entry, Revision
@@ -24,10 +24,10 @@ from novacron.errors import NetworkError, NovaCronError
 from novacron.network.errors import RequestFailedError
 from novacron.network.session import PeerSession
 
-POLL: Final = 5.0
+LONG_POLL_SECONDS: Final = 5.0
 """Short, because a stopping node waits for its outstanding requests."""
-GRACE: Final = 5.0
-ANSWER: Final = 10.0
+LONG_POLL_GRACE_SECONDS: Final = 5.0
+RESPONSE_TIMEOUT_SECONDS: Final = 10.0
 """For other requests; callers usually time out sooner."""
 
 
@@ -49,48 +49,52 @@ class RemoteEngine:
         return f"node {self.node[:8]}"
 
     async def get(self, key: str, *, eventual: bool) -> tuple[Entry | None, Revision]:
-        answer = await self._ask(READ, {"key": key, "eventual": eventual})
-        entry = answer["entry"]
-        revision = read_revision(answer["revision"])
-        return (None if entry is None else read_entry(entry)), revision
+        response = await self._request(READ, {"key": key, "eventual": eventual})
+        entry = response["entry"]
+        revision = decode_revision(response["revision"])
+        return (None if entry is None else decode_entry(entry)), revision
 
     async def page(
         self, prefix: str, after: str, at: Revision | None, *, eventual: bool
     ) -> Page | None:
-        answer = await self._ask(
+        response = await self._request(
             READ,
             {"prefix": prefix, "after": after, "at": at and list(at), "eventual": eventual},
         )
-        if answer["entries"] is None:
+        if response["entries"] is None:
             return None
-        entries = tuple(map(read_entry, answer["entries"]))
-        return Page(entries, read_revision(answer["revision"]), answer["more"])
+        entries = tuple(map(decode_entry, response["entries"]))
+        return Page(entries, decode_revision(response["revision"]), response["more"])
 
     async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
-        answer = await self._ask(
+        response = await self._request(
             WRITE,
             {
                 "writer": ticket.writer,
                 "request": ticket.request,
                 "seen": list(ticket.seen),
-                "commits": [commit_row(commit) for commit in commits],
+                "commits": [encode_commit(commit) for commit in commits],
             },
         )
-        made = answer["made"]
-        return Outcome(read_revision(answer["revision"]), None if made is None else tuple(made))
+        made = response["made"]
+        return Outcome(decode_revision(response["revision"]), None if made is None else tuple(made))
 
     async def watch(self, prefix: str, after: Revision) -> _Watch:
         # A node that no longer holds the state must fail here, so that the next one is tried.
-        await self._ask(WATCH, {"prefix": prefix, "after": list(after), "within": 0})
+        await self._request(WATCH, {"prefix": prefix, "after": list(after), "within": 0})
         return _Watch(self, prefix, after)
 
     async def changes(self, prefix: str, after: Revision) -> tuple[Sequence[Change], Revision]:
         """Long-poll the voter for changes; the result is empty if the poll times out."""
-        body = {"prefix": prefix, "after": list(after), "within": POLL}
-        answer = await self._ask(WATCH, body, within=POLL + GRACE)
-        return [read_change(row) for row in answer["changes"]], read_revision(answer["position"])
+        body = {"prefix": prefix, "after": list(after), "within": LONG_POLL_SECONDS}
+        response = await self._request(
+            WATCH, body, within=LONG_POLL_SECONDS + LONG_POLL_GRACE_SECONDS
+        )
+        return [decode_change(row) for row in response["changes"]], decode_revision(
+            response["position"]
+        )
 
-    async def _session(self) -> PeerSession:
+    async def _get_session(self) -> PeerSession:
         """Return a session with the voter, dialling if needed. Raises StateUnavailableError."""
         session = self._sessions.session(self.node)
         if session is not None:
@@ -98,21 +102,21 @@ class RemoteEngine:
         try:
             return await self._sessions.reach(self.node)
         except NovaCronError as exc:
-            raise StateAwayError(self.name, why=str(exc)) from exc
+            raise StateUnavailableError(self.name, why=str(exc)) from exc
 
-    async def _ask(
-        self, method: str, body: Mapping[str, Any], *, within: float = ANSWER
+    async def _request(
+        self, method: str, body: Mapping[str, Any], *, within: float = RESPONSE_TIMEOUT_SECONDS
     ) -> dict[str, Any]:
-        session = await self._session()
+        session = await self._get_session()
         try:
-            answer = unpack(await session.request(method, pack(body), within=within))
+            response = unpack(await session.request(method, pack(body), within=within))
         except RequestFailedError as exc:
             # Rejected without effect: the peer runs an older release or is still starting.
-            raise StateAwayError(self.name, why=str(exc)) from exc
+            raise StateUnavailableError(self.name, why=str(exc)) from exc
         except NetworkError as exc:
             raise StateUnknownError(self.name, why=str(exc)) from exc
-        raise_failure(answer)
-        return answer
+        raise_for_error(response)
+        return response
 
 
 class _Watch:
@@ -125,7 +129,7 @@ class _Watch:
         try:
             found, self._position = await self._engine.changes(self._prefix, self._position)
         except StateUnknownError as exc:
-            raise StateAwayError(self._engine.name, why=exc.why) from exc
+            raise StateUnavailableError(self._engine.name, why=exc.why) from exc
         return found, self._position
 
     async def aclose(self) -> None:

@@ -13,15 +13,19 @@ import trio
 
 from novacron.cluster.collections.collection import VOTERS_ONLY_PREFIX
 from novacron.cluster.state.engine import Engine, EngineWatch, Ticket
-from novacron.cluster.state.errors import StateAwayError, StateInvalidError, voter_required
+from novacron.cluster.state.errors import (
+    StateInvalidError,
+    StateUnavailableError,
+    voter_required_error,
+)
 from novacron.cluster.state.messages import (
-    FULL,
-    change_row,
-    entry_row,
-    failed,
+    MAX_RESPONSE_BYTES,
+    decode_commit,
+    decode_revision,
+    encode_change,
+    encode_entry,
+    error_response,
     pack,
-    read_commit,
-    read_revision,
     unpack,
 )
 from novacron.cluster.state.store import (
@@ -35,9 +39,9 @@ from novacron.cluster.state.store import (
 from novacron.errors import NovaCronError
 from novacron.network.session import PeerSession
 
-LONGEST_POLL: Final = 60.0
-IDLE: Final = 30.0
-MOST_WATCHES: Final = 4096
+MAX_POLL_SECONDS: Final = 60.0
+WATCH_IDLE_SECONDS: Final = 30.0
+MAX_WATCHES: Final = 4096
 
 
 class StateServer:
@@ -53,105 +57,111 @@ class StateServer:
         self,
         engine: Callable[[], Engine | None],
         is_voter: Callable[[str], bool],
-        has_copy: Callable[[str], bool] = lambda node_id: False,
+        is_learner: Callable[[str], bool] = lambda node_id: False,
     ) -> None:
         self._engine = engine
         self._is_voter = is_voter
-        self._has_copy = has_copy
+        self._is_learner = is_learner
         self._polls: set[trio.CancelScope] = set()
-        self._leaving = self._closed = False
+        self._draining = self._closed = False
         self._watches: dict[tuple[PeerSession, str, Revision], tuple[EngineWatch, float]] = {}
 
     async def read(self, session: PeerSession, body: bytes) -> bytes:
-        return await self._answered(body, self._read)
+        return await self._dispatch(body, self._read)
 
     async def write(self, session: PeerSession, body: bytes) -> bytes:
-        return await self._answered(body, partial(self._write, session.node_id))
+        return await self._dispatch(body, partial(self._write, session.node_id))
 
     async def watch(self, session: PeerSession, body: bytes) -> bytes:
-        async def changes(engine: Engine, asked: Mapping[str, Any]) -> dict[str, Any]:
-            return await self._changes(session, engine, asked)
+        async def changes(engine: Engine, request: Mapping[str, Any]) -> dict[str, Any]:
+            return await self._poll_changes(session, engine, request)
 
-        return await self._answered(body, changes)
+        return await self._dispatch(body, changes)
 
-    async def _answered(self, body: bytes, handler: Any) -> bytes:
+    async def _dispatch(self, body: bytes, handler: Any) -> bytes:
         try:
             engine = self._engine()
             if engine is None:
-                raise StateAwayError("this node does not store the cluster state")
+                raise StateUnavailableError("this node does not store the cluster state")
             try:
-                answer = await handler(engine, unpack(body))
+                response = await handler(engine, unpack(body))
             except (KeyError, TypeError, ValueError) as exc:
                 raise StateInvalidError(
                     "a peer sent an invalid cluster state message", why=repr(exc)
                 ) from exc
         except NovaCronError as exc:
-            answer = failed(exc)
-        return pack(answer)
+            response = error_response(exc)
+        return pack(response)
 
-    async def _read(self, engine: Engine, asked: Mapping[str, Any]) -> dict[str, Any]:
-        eventual = bool(asked["eventual"])
-        if "key" in asked:
-            check_key(asked["key"])
-            entry, revision = await engine.get(asked["key"], eventual=eventual)
-            return {"entry": entry and entry_row(entry), "revision": list(revision)}
-        at = asked["at"] and read_revision(asked["at"])
-        page = await engine.page(str(asked["prefix"]), str(asked["after"]), at, eventual=eventual)
+    async def _read(self, engine: Engine, request: Mapping[str, Any]) -> dict[str, Any]:
+        eventual = bool(request["eventual"])
+        if "key" in request:
+            check_key(request["key"])
+            entry, revision = await engine.get(request["key"], eventual=eventual)
+            return {"entry": entry and encode_entry(entry), "revision": list(revision)}
+        at = request["at"] and decode_revision(request["at"])
+        page = await engine.page(
+            str(request["prefix"]), str(request["after"]), at, eventual=eventual
+        )
         if page is None:
             return {"entries": None}
-        kept = _fitting(page.entries)
+        kept = _count_fitting(page.entries)
         return {
-            "entries": [entry_row(entry) for entry in page.entries[:kept]],
+            "entries": [encode_entry(entry) for entry in page.entries[:kept]],
             "revision": list(page.revision),
             "more": page.more or kept < len(page.entries),
         }
 
-    async def _write(self, sender: str, engine: Engine, asked: Mapping[str, Any]) -> dict[str, Any]:
-        commits = [read_commit(row) for row in asked["commits"]]
+    async def _write(
+        self, sender: str, engine: Engine, request: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        commits = [decode_commit(row) for row in request["commits"]]
         for commit in commits:
             check_commit(commit.expected, commit.changes)
             if not all(self._may_change(sender, one.key) for one in commit.changes):
-                raise voter_required()
-        check_key(asked["writer"])
-        ticket = Ticket(asked["writer"], str(asked["request"]), read_revision(asked["seen"]))
+                raise voter_required_error()
+        check_key(request["writer"])
+        ticket = Ticket(
+            request["writer"], str(request["request"]), decode_revision(request["seen"])
+        )
         outcome = await engine.apply(ticket, commits)
         made = None if outcome.made is None else list(outcome.made)
         return {"made": made, "revision": list(outcome.revision)}
 
     def _may_change(self, sender: str, key: str) -> bool:
-        if key.startswith(CLUSTER_PREFIX) and self._has_copy(sender):
+        if key.startswith(CLUSTER_PREFIX) and self._is_learner(sender):
             return True
         return not key.startswith((VOTERS_ONLY_PREFIX, CLUSTER_PREFIX)) or self._is_voter(sender)
 
     # --- Watches -----------------------------------------------------------------------------------
 
-    async def _changes(
-        self, session: PeerSession, engine: Engine, asked: Mapping[str, Any]
+    async def _poll_changes(
+        self, session: PeerSession, engine: Engine, request: Mapping[str, Any]
     ) -> dict[str, Any]:
-        if self._leaving:
-            raise StateAwayError("this node is stopping")
-        prefix, after = str(asked["prefix"]), read_revision(asked["after"])
-        await self._forget_idle()
+        if self._draining:
+            raise StateUnavailableError("this node is stopping")
+        prefix, after = str(request["prefix"]), decode_revision(request["after"])
+        await self._close_idle_watches()
         kept = self._watches.pop((session, prefix, after), None)
         watch = kept[0] if kept else await engine.watch(prefix, after)
         found: Sequence[Change] = ()
         position = after
         try:
-            with trio.move_on_after(min(float(asked["within"]), LONGEST_POLL)) as poll:
+            with trio.move_on_after(min(float(request["within"]), MAX_POLL_SECONDS)) as poll:
                 self._polls.add(poll)
                 try:
                     while not found:
                         found, position = await watch.next()
                 finally:
                     self._polls.discard(poll)
-            fitting = _whole_commits(found)
+            fitting = _count_fitting_changes(found)
         except BaseException:
             with trio.CancelScope(shield=True):
                 await watch.aclose()
             raise
         if self._closed:
             await watch.aclose()
-            raise StateAwayError("this node is stopping")
+            raise StateUnavailableError("this node is stopping")
         if fitting < len(found):
             # The next request opens a new watch for the remainder.
             await watch.aclose()
@@ -159,23 +169,23 @@ class StateServer:
         else:
             place = (session, prefix, position)
             twin = self._watches.get(place)
-            self._watches[place] = (watch, trio.current_time() + IDLE)
+            self._watches[place] = (watch, trio.current_time() + WATCH_IDLE_SECONDS)
             if twin is not None:
                 await twin[0].aclose()
-        return {"changes": [change_row(change) for change in found], "position": list(position)}
+        return {"changes": [encode_change(change) for change in found], "position": list(position)}
 
     def drain(self) -> None:
         """End all long polls, since a session closes only when nothing is in flight."""
-        self._leaving = True
+        self._draining = True
         for poll in self._polls:
             poll.cancel()
 
-    async def _forget_idle(self) -> None:
+    async def _close_idle_watches(self) -> None:
         now = trio.current_time()
         for place, (watch, until) in list(self._watches.items()):
             if self._watches.get(place) != (watch, until):
                 continue  # Another request took it while this one was closing the previous watch.
-            if until < now or len(self._watches) > MOST_WATCHES:
+            if until < now or len(self._watches) > MAX_WATCHES:
                 del self._watches[place]
                 await watch.aclose()
 
@@ -186,19 +196,19 @@ class StateServer:
             await watch.aclose()
 
 
-def _fitting(entries: Sequence[Entry | Change]) -> int:
+def _count_fitting(entries: Sequence[Entry | Change]) -> int:
     """Return how many of *entries* fit in one response."""
     total = 0
     for number, entry in enumerate(entries):
         total += len(entry.value or b"") + len(entry.key)
-        if number and total > FULL:
+        if number and total > MAX_RESPONSE_BYTES:
             return number
     return len(entries)
 
 
-def _whole_commits(changes: Sequence[Change]) -> int:
+def _count_fitting_changes(changes: Sequence[Change]) -> int:
     """Return how many *changes* fit in one response without splitting a commit."""
-    fitting = min(_fitting(changes), 800)
+    fitting = min(_count_fitting(changes), 800)
     while 0 < fitting < len(changes) and changes[fitting - 1].revision == changes[fitting].revision:
         fitting -= 1
     if fitting or not changes:

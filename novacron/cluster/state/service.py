@@ -11,21 +11,28 @@ from typing import Any, Final
 
 import trio
 
-from novacron.cluster.authority_records import CERTIFICATES
 from novacron.cluster.collections.service import Collections
 from novacron.cluster.members import MemberSync
 from novacron.cluster.state.backup import Backups
+from novacron.cluster.state.bootstrap import (
+    START_OVER_COMMAND,
+    find_cluster_state,
+    find_external_state,
+)
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import Engine
-from novacron.cluster.state.errors import StateAwayError, StateError, VoterError, voter_required
-from novacron.cluster.state.etcd.access import outside_members
+from novacron.cluster.state.errors import (
+    StateError,
+    StateUnavailableError,
+    VoterError,
+    voter_required_error,
+)
+from novacron.cluster.state.etcd.access import external_members
 from novacron.cluster.state.etcd.engine import EtcdEngine
 from novacron.cluster.state.etcd.member import Member
-from novacron.cluster.state.founding import START_OVER, find_cluster_state, find_external_state
 from novacron.cluster.state.gossip.store import GossipStore
 from novacron.cluster.state.hybrid import HybridStore
-from novacron.cluster.state.keepers import KeeperList
 from novacron.cluster.state.messages import (
     ABOUT,
     READ,
@@ -35,20 +42,22 @@ from novacron.cluster.state.messages import (
     About,
     Keepers,
     Seating,
-    failed,
+    error_response,
     pack,
     unpack,
 )
-from novacron.cluster.state.mode import CHOSEN, Mode
+from novacron.cluster.state.mode import FORCED_GOSSIP_REASON, Mode
 from novacron.cluster.state.remote import RemoteEngine
 from novacron.cluster.state.server import StateServer
 from novacron.cluster.state.succession import outdates_etcd, same_store
-from novacron.cluster.state.voters.ability import Abilities, Ability
-from novacron.cluster.state.voters.addresses import Addresses
-from novacron.cluster.state.voters.growth import KEEPERS, Growth
-from novacron.cluster.state.voters.handover import move
+from novacron.cluster.state.voter_list import VoterList
+from novacron.cluster.state.voters.addresses import PeerUrlUpdater
+from novacron.cluster.state.voters.eligibility import Eligibility, EligibilityProbe
+from novacron.cluster.state.voters.handover import copy_to_etcd
+from novacron.cluster.state.voters.maintenance import restart_if_outdated, run_maintenance
 from novacron.cluster.state.voters.process import Voter
-from novacron.cluster.state.voters.upkeep import look_after, restart_if_outdated
+from novacron.cluster.state.voters.reconciler import VOTER_LIST_KEY, MembershipReconciler
+from novacron.cluster.trust.authority_records import CERTIFICATES
 from novacron.config.dwcp import AssSettings
 from novacron.data_directory import DataDirectory
 from novacron.errors import NovaCronError
@@ -64,9 +73,9 @@ _VOTES: Final = Gauge(
     "1 if this node's etcd is serving the cluster state, 0 if it should be but is not.",
 )
 DATA_MISSING: Final = "its data is missing"
-LOOK_EVERY: Final = 3.0
-ANSWER_SECONDS: Final = 10.0
-LEAVES_AFTER: Final = 60.0
+POLL_INTERVAL_SECONDS: Final = 3.0
+STATUS_TIMEOUT_SECONDS: Final = 10.0
+UNLISTED_GRACE_SECONDS: Final = 60.0
 """A member that is being added is briefly missing from the voter list."""
 
 
@@ -88,8 +97,8 @@ class Service:
         self._security = security
         self.directory = directory
         self.state_file = directory.state / "state.db"
-        self._abilities = Abilities(security, address, settings.port)
-        self.ability = Ability("", "", "the node is still starting")
+        self._eligibility_probe = EligibilityProbe(security, address, settings.port)
+        self.eligibility = Eligibility("", "", "the node is still starting")
         self.voter = Voter(directory, node_id, security, self._write_deny_list)
         self._serials: dict[str, str] = {}
         self._admitted = ("", 0.0)
@@ -97,68 +106,70 @@ class Service:
         self.embedded: EmbeddedState | None = None
         """Set while the state is in this node's file."""
         self.file_epoch = 0
-        self.outside: list[EtcdEngine] = []
+        self.external: list[EtcdEngine] = []
         """The endpoints of an external etcd, if one is configured."""
         self._remote: dict[str, RemoteEngine] = {}
         self._local = EtcdEngine(self.voter.member)
-        decided = self._decided = StateClient(
+        consensus = self._consensus = StateClient(
             node_id, self.engines, lambda: self.collections.reload()
         )
         self.in_cluster = trio.Event()
         """Set once :attr:`store` is the cluster's state rather than a standalone file."""
         self._gossip = GossipStore(node_id, network)
-        self.mode = Mode(decided, self._gossip, chosen=settings.mode == "gossip")
-        self.store = HybridStore(decided, self._gossip, self.mode)
+        self.mode = Mode(consensus, self._gossip, forced=settings.mode == "gossip")
+        self.store = HybridStore(consensus, self._gossip, self.mode)
         self.collections = Collections(
             self.store,
             directory.state / "collections.db",
-            lambda: bool(self.outside) or self.is_voter(node_id),
+            lambda: bool(self.external) or self.is_voter(node_id),
         )
         self.members = MemberSync(network, self.collections)
         self._clusters = security.certificates.cluster_hashes()
-        self.keepers = KeeperList(directory, self._clusters, network, self.about, self._replacing)
+        self.voter_list = VoterList(
+            directory, self._clusters, network, self.status_report, self._discard_outdated_state
+        )
         self.backups = Backups(self, self._clusters)
-        self.serving = StateServer(self._own_engine, self.is_voter, self._has_copy)
-        self.growth = Growth(
+        self.server = StateServer(self._own_engine, self.is_voter, self._is_learner)
+        self.reconciler = MembershipReconciler(
             node_id,
             network,
-            self.keepers,
+            self.voter_list,
             self,
-            decided,
+            consensus,
             settings.voters,
             self.members.is_removal_confirmed,
         )
         self.handlers: Mapping[str, RequestHandler] = {
-            ABOUT: self.keepers.hear,
-            READ: partial(self._serve, self.serving.read),
-            WRITE: partial(self._serve, self.serving.write),
-            WATCH: partial(self._serve, self.serving.watch),
-            SEAT: self.take_seat,
+            ABOUT: self.voter_list.handle_report,
+            READ: partial(self._serve, self.server.read),
+            WRITE: partial(self._serve, self.server.write),
+            WATCH: partial(self._serve, self.server.watch),
+            SEAT: self.handle_member_request,
             **self._gossip.exchange.handlers,
         }
-        self._serves = False
+        self._has_leader = False
         self._revision = 0
         self._verified = False
         """Whether this node's etcd may be used; see :meth:`_start_voter`."""
-        self._growing = trio.CancelScope()
-        self._growth_pause = trio.Lock()
-        self._found_failure = ""
+        self._reconcile_scope = trio.CancelScope()
+        self._reconcile_lock = trio.Lock()
+        self._bootstrap_failure = ""
         """Why etcd did not respond when the state was to migrate into it."""
         self._crl_failure = ""
         self._idle_since: float | None = None
         """When this node's etcd became leaderless and unlisted."""
         self._nursery: trio.Nursery | None = None
-        network.watch_expulsions(self._expelled)
+        network.watch_expulsions(self._on_expelled)
 
     # --- Engines ------------- ---------------------------------------------------------------------
 
     def engines(self) -> Sequence[Engine]:
-        if self.outside:
-            return self.outside
+        if self.external:
+            return self.external
         own = self._own_engine()
         found: list[Engine] = [] if own is None else [own]
-        keepers = self.keepers.current
-        if self.file is None and keepers is not None:
+        keepers = self.voter_list.current
+        if self.active_file is None and keepers is not None:
             for node in keepers.nodes:
                 if node != self.node_id:
                     if node not in self._remote:
@@ -167,41 +178,45 @@ class Service:
         return found
 
     @property
-    def file(self) -> EmbeddedState | None:
+    def active_file(self) -> EmbeddedState | None:
         """The local state file, unless the cluster's state has superseded it."""
-        keepers = self.keepers.current
-        return self.embedded if keepers is None or self._has_file() else None
+        keepers = self.voter_list.current
+        return self.embedded if keepers is None or self._uses_state_file() else None
 
     def _own_engine(self) -> Engine | None:
-        if self.file is not None:
-            return self.file
-        keepers = self.keepers.current
+        if self.active_file is not None:
+            return self.active_file
+        keepers = self.voter_list.current
         votes = keepers is not None and self.node_id in keepers.nodes
         return self._local if votes and self.voter.running and self._verified else None
 
     def is_voter(self, node_id: str) -> bool:
         """Return whether a node stores the state, as an etcd voter or in its file."""
-        keepers = self.keepers.current
+        keepers = self.voter_list.current
         if keepers is None:
-            return node_id == self.node_id and self.file is not None
+            return node_id == self.node_id and self.active_file is not None
         return node_id in keepers.nodes
 
-    def _has_copy(self, node_id: str) -> bool:
-        return self.keepers.current is not None and node_id in self.keepers.current.copies
+    def _is_learner(self, node_id: str) -> bool:
+        return self.voter_list.current is not None and node_id in self.voter_list.current.copies
 
     async def _serve(self, handler: RequestHandler, session: PeerSession, body: bytes) -> bytes:
-        if not await self.keepers.may_serve(session):
-            return pack(failed(StateAwayError("this node does not have the current cluster state")))
+        if not await self.voter_list.may_serve(session):
+            return pack(
+                error_response(
+                    StateUnavailableError("this node does not have the current cluster state")
+                )
+            )
         return await handler(session, body)
 
     @property
-    def founds(self) -> bool:
+    def hosts_cluster_file(self) -> bool:
         """Whether this node's file holds the cluster's state rather than a standalone one."""
-        return self.file is not None and self.keepers.current is not None
+        return self.active_file is not None and self.voter_list.current is not None
 
-    def _has_file(self) -> bool:
+    def _uses_state_file(self) -> bool:
         """Return whether the cluster state belongs in this node's file."""
-        keepers = self.keepers.current
+        keepers = self.voter_list.current
         if keepers is not None:
             return keepers.engine == "embedded" and keepers.nodes == (self.node_id,)
         return self.is_founder or self._security.certificates.joined is None
@@ -211,25 +226,25 @@ class Service:
         """Whether this node bootstraps the state of a new cluster."""
         certificates = self._security.certificates
         # Every voter holds the CA key, but only one node created the CA.
-        return (
-            certificates.holds_authority and certificates.joined is None
-        ) or self.settings.founder
+        return (certificates.is_first_node and certificates.joined is None) or self.settings.founder
 
     # --- Lifecycle---------------------------------------------------------------------------------
 
     async def open(self) -> None:
         """Locate the cluster state and open its local files. Raises DatabaseError or VoterError."""
         if self.settings.endpoints:
-            self.outside = [EtcdEngine(member) for member in outside_members(self.settings)]
+            self.external = [EtcdEngine(member) for member in external_members(self.settings)]
             self.in_cluster.set()
-            await trio.to_thread.run_sync(self.keepers.discard_former_cluster)
+            await trio.to_thread.run_sync(self.voter_list.discard_former_cluster)
             await self.collections.open()
             return
-        await trio.to_thread.run_sync(self.keepers.load)
+        await trio.to_thread.run_sync(self.voter_list.load)
         await self.collections.open()
-        seating = await trio.to_thread.run_sync(lambda: self.voter.seating)
+        seating = await trio.to_thread.run_sync(lambda: self.voter.member_config)
         # A new file would be a second, empty state.
-        if self._has_file() and (self.keepers.current is None or self.state_file.exists()):
+        if self._uses_state_file() and (
+            self.voter_list.current is None or self.state_file.exists()
+        ):
             embedded = EmbeddedState(self.state_file, self.directory)
             for notice in await embedded.open():
                 logger.warning(notice)
@@ -240,7 +255,7 @@ class Service:
                 self.embedded, self.file_epoch = embedded, head.epoch
                 if seating is not None:
                     # The migration to etcd was interrupted, so etcd's data may be partial.
-                    await self.voter.unseat()
+                    await self.voter.remove_member()
 
     async def run(self) -> None:
         try:
@@ -249,31 +264,33 @@ class Service:
                 nursery.start_soon(self.mode.run)
                 nursery.start_soon(self.collections.run)
                 nursery.start_soon(self.members.run)
-                if self.outside:
-                    may_found = self._security.certificates.joined is None or self.settings.founder
-                    await find_external_state(self, self._clusters, may_found)
+                if self.external:
+                    may_bootstrap = (
+                        self._security.certificates.joined is None or self.settings.founder
+                    )
+                    await find_external_state(self, self._clusters, may_bootstrap)
                 else:
-                    await self._keep()
+                    await self._run_voter_tasks()
         finally:
             await self._close_connections()
 
     async def _close_connections(self) -> None:
         """Close the connections to etcd. Repeated after etcd stops, as others may reopen them."""
         with trio.CancelScope(shield=True):
-            await self.serving.aclose()
-            for member in (self.voter.member, *(engine.member for engine in self.outside)):
+            await self.server.aclose()
+            for member in (self.voter.member, *(engine.member for engine in self.external)):
                 await member.aclose()
 
-    async def _keep(self) -> None:
+    async def _run_voter_tasks(self) -> None:
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
-            self.ability = await trio.to_thread.run_sync(self._abilities.find)
-            nursery.start_soon(self.keepers.run)
+            self.eligibility = await trio.to_thread.run_sync(self._eligibility_probe.check)
+            nursery.start_soon(self.voter_list.run)
             nursery.start_soon(find_cluster_state, self)
             await self._start_voter(nursery)
-            nursery.start_soon(self._grow)
-            nursery.start_soon(self._look)
-            nursery.start_soon(Addresses(self, self._security).run)
+            nursery.start_soon(self._run_reconciler)
+            nursery.start_soon(self._monitor_etcd)
+            nursery.start_soon(PeerUrlUpdater(self, self._security).run)
 
     async def _start_voter(self, nursery: trio.Nursery) -> None:
         """Start the local etcd, discarding its data if a learner has a newer revision.
@@ -281,103 +298,113 @@ class Service:
         A sole voter forms a quorum by itself, even with data from a backup, so it first asks the
         learners for a newer list or newer changes.
         """
-        keepers, copied = self.keepers.current, 0
+        keepers, copied = self.voter_list.current, 0
         if keepers is not None and keepers.nodes == (self.node_id,) and keepers.copies:
-            reports = await self.keepers.survey(keepers.copies)
-            if self.keepers.current == keepers:
+            reports = await self.voter_list.collect_reports(keepers.copies)
+            if self.voter_list.current == keepers:
                 copied = max((about.revision for about in reports.values()), default=0)
         nursery.start_soon(self.voter.run)
-        if copied and self.voter.seating is not None and not self.voter.lost:
+        if copied and self.voter.member_config is not None and not self.voter.has_lost_data:
             with contextlib.suppress(StateError):
                 await self.voter.wait_started()
-                if (await self.voter.member.standing()).revision < copied:
-                    await self.set_etcd_aside()
+                if (await self.voter.member.get_status()).revision < copied:
+                    await self.quarantine_etcd()
         self._verified = True
 
-    async def _grow(self) -> None:
+    async def _run_reconciler(self) -> None:
         while True:
-            with trio.CancelScope() as self._growing:
-                async with self._growth_pause:
-                    await self.keepers.settled()
-                await self.growth.run()
-            self.growth.leads = False
+            with trio.CancelScope() as self._reconcile_scope:
+                async with self._reconcile_lock:
+                    await self.voter_list.wait_idle()
+                await self.reconciler.run()
+            self.reconciler.is_leader = False
 
     @contextlib.asynccontextmanager
-    async def growth_paused(self) -> AsyncIterator[None]:
+    async def reconciler_paused(self) -> AsyncIterator[None]:
         """Suspend membership changes and publication of the voter list."""
-        async with self._growth_pause:
-            self._growing.cancel()
+        async with self._reconcile_lock:
+            self._reconcile_scope.cancel()
             yield
 
-    async def _replacing(self, known: Keepers | None, offered: Keepers) -> None:
+    async def _discard_outdated_state(self, known: Keepers | None, offered: Keepers) -> None:
         """Stop using local state that the *offered* voter list supersedes."""
         another = known is None or not same_store(offered, known)
         named = offered.engine == "embedded" and offered.nodes == (self.node_id,)
         if self.embedded is not None and not (named and offered.epoch == self.file_epoch):
             logger.info("the cluster already has a state; ignoring this node's state file")
-            self._growing.cancel()
+            self._reconcile_scope.cancel()
             unused, self.embedded, another = self.embedded, None, True
             if named:
                 # Otherwise the next boot would mistake it for the lost file.
                 with contextlib.suppress(NovaCronError):
-                    await unused.move_out()
+                    await unused.mark_migrated()
             await unused.close()
-        if known is not None and self.voter.seating and outdates_etcd(offered, known, self.node_id):
-            self._growing.cancel()
+        if (
+            known is not None
+            and self.voter.member_config
+            and outdates_etcd(offered, known, self.node_id)
+        ):
+            self._reconcile_scope.cancel()
             another = True
-            await (self.set_etcd_aside() if known.nodes == (self.node_id,) else self.voter.unseat())
+            await (
+                self.quarantine_etcd()
+                if known.nodes == (self.node_id,)
+                else self.voter.remove_member()
+            )
         if another:
-            self._decided.forget_revisions()
+            self._consensus.forget_revisions()
             self.collections.reload()
 
-    async def set_etcd_aside(self) -> None:
+    async def quarantine_etcd(self) -> None:
         """Remove this node's etcd member, keeping its data in quarantine for the operator."""
         await self.voter.stop()
         with contextlib.suppress(OSError):
             kept = await trio.to_thread.run_sync(self.directory.quarantine, self.voter.directory)
             logger.warning("moved this node's outdated etcd data to %s", kept)
-        await self.voter.unseat()
+        await self.voter.remove_member()
 
-    def _expelled(self, node_id: str, why: NovaCronError) -> None:
-        self.growth.expelled.add(node_id)
+    def _on_expelled(self, node_id: str, why: NovaCronError) -> None:
+        self.reconciler.expelled.add(node_id)
 
     async def close(self) -> None:
-        self.network.unwatch_expulsions(self._expelled)
+        self.network.unwatch_expulsions(self._on_expelled)
         await self.voter.stop()
         await self._close_connections()
         if self.embedded is not None:
             await self.embedded.close()
 
-    async def _look(self) -> None:
+    async def _monitor_etcd(self) -> None:
         """Poll and maintain the local etcd, and recheck whether this node can vote."""
         while True:
             if self.voter.running:
                 await self._update_deny_list()
                 try:
                     # An etcd started without a quorum accepts connections but does not respond.
-                    with trio.fail_after(ANSWER_SECONDS):
-                        standing = await self.voter.member.standing()
-                    self._serves, self._revision = standing.leader != 0, standing.revision
-                    self._found_failure = ""
-                    await look_after(self.voter, standing)
+                    with trio.fail_after(STATUS_TIMEOUT_SECONDS):
+                        status = await self.voter.member.get_status()
+                    self._has_leader, self._revision = status.leader != 0, status.revision
+                    self._bootstrap_failure = ""
+                    await run_maintenance(self.voter, status)
                 except (StateError, trio.TooSlowError) as exc:
-                    self._serves, self._revision = False, 0
+                    self._has_leader, self._revision = False, 0
                     logger.debug("local etcd check failed: %s", exc)
-                await restart_if_outdated(self.voter, self._turn())
-            if self.voter.seating is not None:
-                _VOTES.set(float(self._serves))
-            await self._leave()
-            await trio.sleep(LOOK_EVERY if self._serves or not self.voter.running else 0.2)
-            self.ability = await trio.to_thread.run_sync(self._abilities.find)
+                await restart_if_outdated(self.voter, self._restart_position())
+            if self.voter.member_config is not None:
+                _VOTES.set(float(self._has_leader))
+            await self._remove_if_unlisted()
+            await trio.sleep(
+                POLL_INTERVAL_SECONDS if self._has_leader or not self.voter.running else 0.2
+            )
+            self.eligibility = await trio.to_thread.run_sync(self._eligibility_probe.check)
 
-    async def admit(self, node_id: str) -> None:
+    async def admit_learner(self, node_id: str) -> None:
         """Let a new learner connect to this node's etcd before it appears on the voter list."""
-        self._admitted = node_id, time.monotonic() + LEAVES_AFTER
+        self._admitted = node_id, time.monotonic() + UNLISTED_GRACE_SECONDS
         await self._update_deny_list()
 
     def _write_deny_list(self) -> None:
         """Write the list of certificates that etcd must reject. Blocks."""
-        keepers, (admitted, until) = self.keepers.current, self._admitted
+        keepers, (admitted, until) = self.voter_list.current, self._admitted
         allowed = {self.node_id, *((*keepers.nodes, *keepers.copies) if keepers else ())}
         if time.monotonic() < until:
             allowed.add(admitted)
@@ -397,102 +424,108 @@ class Service:
         else:
             self._crl_failure = ""
 
-    def _turn(self) -> int:
-        keepers = self.keepers.current
+    def _restart_position(self) -> int:
+        keepers = self.voter_list.current
         nodes = keepers.nodes if keepers is not None else ()
         return nodes.index(self.node_id) if self.node_id in nodes else len(nodes)
 
     @property
-    def trouble(self) -> str:
+    def health_problem(self) -> str:
         """The problem to report in the health check, or an empty string."""
-        keepers = self.keepers.current
-        if self.file is not None:
+        keepers = self.voter_list.current
+        if self.active_file is not None:
             failure = self._etcd_failure()
             return f"etcd is not running on this node: {failure}" if failure else ""
         if keepers is not None and not any(map(self.network.session, keepers.nodes)):
-            for node in self.keepers.refused():
-                return f"{self.name_of(node)} reports a different voter list, which no known voter confirms"
+            for node in self.voter_list.unconfirmed_lists():
+                return f"{self.display_name(node)} reports a different voter list, which no known voter confirms"
         if keepers is None or self.node_id not in keepers.nodes:
             return ""
         if self.voter.running:
-            return "" if self._serves else "cannot reach a quorum"
+            return "" if self._has_leader else "cannot reach a quorum"
         return f"etcd is not running on this node: {self._etcd_failure() or 'still starting'}"
 
     def _etcd_failure(self) -> str:
         """Return why the local etcd cannot start or keeps exiting, or an empty string."""
-        if self.file is not None:
-            return self.voter.failure or self._found_failure
-        keepers = self.keepers.current
-        if keepers is not None and self.node_id in keepers.nodes and self.voter.seating is None:
+        if self.active_file is not None:
+            return self.voter.failure or self._bootstrap_failure
+        keepers = self.voter_list.current
+        if (
+            keepers is not None
+            and self.node_id in keepers.nodes
+            and self.voter.member_config is None
+        ):
             missing = f"{DATA_MISSING} from {self.directory.state}"
             if len(keepers.nodes) > 1:
                 return missing
             if keepers.copies:
-                copy = self.name_of(keepers.copies[0])
+                copy = self.display_name(keepers.copies[0])
                 return f"{missing}; run `novacron cluster recover` on {copy}, which has a copy"
-            return f"{missing}; restore it, or run `{START_OVER}`"
-        failure, why_not = self.voter.failure, self.ability.why_not
-        return f"{failure}; {why_not}" if failure and why_not and not self.ability.url else failure
+            return f"{missing}; restore it, or run `{START_OVER_COMMAND}`"
+        failure, why_not = self.voter.failure, self.eligibility.why_not
+        return (
+            f"{failure}; {why_not}" if failure and why_not and not self.eligibility.url else failure
+        )
 
-    async def _leave(self) -> None:
+    async def _remove_if_unlisted(self) -> None:
         """Delete the local etcd member if the cluster removed it while this node was down."""
-        keepers = self.keepers.current
+        keepers = self.voter_list.current
         now = trio.current_time()
         if (
             keepers is None
-            or self.file is not None
+            or self.active_file is not None
             or self.node_id in (*keepers.nodes, *keepers.copies)
-            or self.voter.seating is None
+            or self.voter.member_config is None
         ):
             self._idle_since = None
-        elif self._serves:
+        elif self._has_leader:
             self._idle_since = None
             try:
-                _, revision = await self._local.get(KEEPERS, eventual=True)
+                _, revision = await self._local.get(VOTER_LIST_KEY, eventual=True)
             except StateError:
                 return
             if revision.epoch < keepers.epoch:
                 # The cluster was recovered without this member, and any that returned with it.
                 logger.warning("removing this node's outdated copy of the cluster state")
-                await self.voter.unseat()
+                await self.voter.remove_member()
         elif self._idle_since is None:
             self._idle_since = now
-        elif now - self._idle_since > LEAVES_AFTER:
+        elif now - self._idle_since > UNLISTED_GRACE_SECONDS:
             logger.info("this node is no longer an etcd member; removing its data")
-            await self.voter.unseat()
+            await self.voter.remove_member()
 
     # --- Membership --------------------------------------------------------------------------------
 
     @property
     def member(self) -> Member | None:
-        return None if self.file is not None else self.voter.member
+        return None if self.active_file is not None else self.voter.member
 
     @property
-    def runs(self) -> bool:
+    def is_etcd_running(self) -> bool:
         return self.voter.running
 
-    def about(self) -> About:
-        seating = None if self.voter.lost else self.voter.seating
+    def status_report(self) -> About:
+        seating = None if self.voter.has_lost_data else self.voter.member_config
         state = "down"
         if self.voter.running:
-            state = "serves" if self._serves else "runs"
-        url, version, why_not = self.ability
+            state = "serves" if self._has_leader else "runs"
+        url, version, why_not = self.eligibility
         member = 0 if seating is None else seating.id
         return About(
-            self.keepers.current,
+            self.voter_list.current,
             url,
             version,
-            CHOSEN if self.mode.chosen else why_not,
+            FORCED_GOSSIP_REASON if self.mode.forced else why_not,
             member,
             state,
-            self.growth.leads,
-            self.growth.coming if self.growth.leads else "",
+            self.reconciler.is_leader,
+            self.reconciler.pending_change if self.reconciler.is_leader else "",
             self._etcd_failure(),
             self._revision if self.voter.running else 0,
             "" if seating is None else seating.url,
         )
 
-    def name_of(self, node_id: str) -> str:
+    def display_name(self, node_id: str) -> str:
         """Return a node's name, or its short id if it has none."""
         names = {row["node_id"]: row["name"] for row in self.network.nodes()}
         return names.get(node_id) or node_id[:8]
@@ -507,66 +540,66 @@ class Service:
     async def adopt_file(self, embedded: EmbeddedState, keepers: Keepers) -> None:
         """Switch the cluster state from etcd to the file *embedded*."""
         with trio.CancelScope(shield=True):
-            async with self.growth_paused():
+            async with self.reconciler_paused():
                 self.embedded, self.file_epoch = embedded, keepers.epoch
                 # List first: until it names the file, a crash leaves etcd's data as the only copy.
-                await self.keepers.adopt(keepers)
+                await self.voter_list.adopt(keepers)
                 self.collections.reload()
-                await self.voter.unseat()
+                await self.voter.remove_member()
 
-    async def found(self) -> None:
+    async def migrate_to_etcd(self) -> None:
         """Start the first etcd member on this node and migrate the state file into it."""
         embedded = self.embedded
         assert embedded is not None
-        url = self.ability.url
+        url = self.eligibility.url
         seating = Seating(url, f"{self.node_id}={url}", True, 0)
-        await self._sit(seating)
+        await self._start_member(seating)
         try:
             await self.voter.wait_started()
         except VoterError as exc:
-            self._found_failure = f"no response ({exc.why})"
+            self._bootstrap_failure = f"no response ({exc.why})"
             raise
-        self._found_failure = ""
-        await self.voter.note(seating._replace(id=(await self.voter.member.standing()).id))
+        self._bootstrap_failure = ""
+        await self.voter.save_config(seating._replace(id=(await self.voter.member.get_status()).id))
         embedded.frozen = True
         try:
-            await move(embedded, self.voter.member)
-            await embedded.move_out()
+            await copy_to_etcd(embedded, self.voter.member)
+            await embedded.mark_migrated()
         except BaseException:
             embedded.frozen = False
             with trio.CancelScope(shield=True):
-                await self.voter.unseat()
+                await self.voter.remove_member()
             raise
         self.embedded = None
         await embedded.close()
-        self._serves = True
+        self._has_leader = True
         logger.info("migrated the cluster state from the local file to etcd")
 
-    async def take_seat(self, session: PeerSession, body: bytes) -> bytes:
+    async def handle_member_request(self, session: PeerSession, body: bytes) -> bytes:
         """Handle ``state.seat``: start or remove this node's etcd member."""
         try:
-            asked = unpack(body)["seating"]
+            request = unpack(body)["seating"]
             # The leader may have published its list a moment ago.
-            await self.keepers.ask(session.node_id)
-            keepers = self.keepers.current
+            await self.voter_list.fetch_report(session.node_id)
+            keepers = self.voter_list.current
             if keepers is None or keepers.engine != "etcd" or session.node_id not in keepers.nodes:
-                raise voter_required()
-            if asked is None:
-                await self.voter.unseat()
+                raise voter_required_error()
+            if request is None:
+                await self.voter.remove_member()
             else:
-                await self._sit(Seating._read(asked))
+                await self._start_member(Seating._read(request))
         except NovaCronError as exc:
-            return pack(failed(exc))
+            return pack(error_response(exc))
         return pack({})
 
-    async def _sit(self, seating: Seating) -> None:
+    async def _start_member(self, seating: Seating) -> None:
         assert self._nursery is not None
-        await self.voter.seat(seating)
-        self._serves = False
+        await self.voter.init_member(seating)
+        self._has_leader = False
         self._nursery.start_soon(self.voter.run)
 
     def statistics(self) -> dict[str, Any]:
-        keepers = self.keepers.current
+        keepers = self.voter_list.current
         return {
             "engine": keepers.engine if keepers is not None else "embedded",
             "keepers": list(keepers.nodes) if keepers is not None else [],

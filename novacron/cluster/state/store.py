@@ -20,19 +20,19 @@ from novacron.record import Record
 
 Reads = Literal["linearizable", "eventual"]
 
-LONGEST_KEY: Final = 512
-LARGEST_VALUE: Final = 512 * 1024
-LARGEST_COMMIT: Final = 768 * 1024
+MAX_KEY_BYTES: Final = 512
+MAX_VALUE_BYTES: Final = 512 * 1024
+MAX_COMMIT_BYTES: Final = 768 * 1024
 """All keys and values together; fits both a peer frame and an etcd request."""
-MOST_CHANGES: Final = 100
+MAX_CHANGES: Final = 100
 """Per commit, for changes and conditions each; etcd allows 128."""
-WITHIN: Final = 15.0
+DEFAULT_TIMEOUT_SECONDS: Final = 15.0
 """Covers a leader election, which takes 1 to 3 s."""
 CLUSTER_PREFIX: Final = "cluster/"
 """Keys about the state itself, which only etcd members may change."""
-STARTED_OVER: Final = "cluster/started-over"
+STARTED_OVER_KEY: Final = "cluster/started-over"
 """Exists in a state that an operator created to replace a lost one."""
-AWAITS_START_OVER: Final = "vm/awaits-start-over/"
+AWAITS_START_OVER_PREFIX: Final = "vm/awaits-start-over/"
 """Followed by the id of each node whose fail-over VMs belong to another state."""
 
 
@@ -123,27 +123,29 @@ class StateStore(Protocol):
     """
 
     async def get(
-        self, key: str, reads: Reads = "linearizable", *, within: float = WITHIN
+        self, key: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Entry | None: ...
 
     async def list(
-        self, prefix: str, reads: Reads = "linearizable", *, within: float = WITHIN
+        self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
         """Return a consistent snapshot of all entries whose keys start with *prefix*."""
         ...
 
-    async def put(self, key: str, value: bytes, *, within: float = WITHIN) -> Revision:
-        return _made(await self.commit((), (Put(key, value),), within=within))
+    async def put(
+        self, key: str, value: bytes, *, within: float = DEFAULT_TIMEOUT_SECONDS
+    ) -> Revision:
+        return _require_revision(await self.commit((), (Put(key, value),), within=within))
 
-    async def delete(self, key: str, *, within: float = WITHIN) -> Revision:
-        return _made(await self.commit((), (Delete(key),), within=within))
+    async def delete(self, key: str, *, within: float = DEFAULT_TIMEOUT_SECONDS) -> Revision:
+        return _require_revision(await self.commit((), (Delete(key),), within=within))
 
     async def commit(
         self,
         expected: Sequence[Expect],
         changes: Sequence[Put | Delete],
         *,
-        within: float = WITHIN,
+        within: float = DEFAULT_TIMEOUT_SECONDS,
     ) -> Revision | None:
         """Atomically apply *changes* if all *expected* revisions match; otherwise return None.
 
@@ -160,12 +162,12 @@ class StateStore(Protocol):
         ...
 
 
-def _made(revision: Revision | None) -> Revision:
+def _require_revision(revision: Revision | None) -> Revision:
     assert revision is not None, "an unconditional commit cannot conflict"
     return revision
 
 
-def compacted(prefix: str, after: Revision) -> StateCompactedError:
+def compacted_error(prefix: str, after: Revision) -> StateCompactedError:
     return StateCompactedError(
         f"cannot watch {prefix} from {after.epoch}.{after.number}",
         why="the revision has been compacted",
@@ -175,10 +177,15 @@ def compacted(prefix: str, after: Revision) -> StateCompactedError:
 
 def check_key(key: str) -> None:
     """Raise StateInvalidError if *key* is not a valid cluster state key."""
-    if not 0 < len(key) <= LONGEST_KEY or not key.isascii() or not key.isprintable() or " " in key:
+    if (
+        not 0 < len(key) <= MAX_KEY_BYTES
+        or not key.isascii()
+        or not key.isprintable()
+        or " " in key
+    ):
         raise StateInvalidError(
             f"invalid cluster state key {key[:64]!r}",
-            why=f"a key must have 1 to {LONGEST_KEY} printable ASCII characters and no spaces",
+            why=f"a key must have 1 to {MAX_KEY_BYTES} printable ASCII characters and no spaces",
         )
 
 
@@ -187,21 +194,25 @@ def check_commit(expected: Sequence[Expect], changes: Sequence[Put | Delete]) ->
     for named in (expected, changes):
         for item in named:
             check_key(item.key)
-        if len(named) > MOST_CHANGES:
-            raise _too_much(f"the commit has {len(named)} keys; the limit is {MOST_CHANGES}")
+        if len(named) > MAX_CHANGES:
+            raise _invalid_commit_error(
+                f"the commit has {len(named)} keys; the limit is {MAX_CHANGES}"
+            )
         if len({item.key for item in named}) < len(named):
-            raise _too_much("the commit contains a duplicate key")
+            raise _invalid_commit_error("the commit contains a duplicate key")
     total = 0
     for change in changes:
         size = len(change.value) if isinstance(change, Put) else 0
-        if size > LARGEST_VALUE:
-            raise _too_much(
-                f"the value of {change.key} has {size} bytes; the limit is {LARGEST_VALUE}"
+        if size > MAX_VALUE_BYTES:
+            raise _invalid_commit_error(
+                f"the value of {change.key} has {size} bytes; the limit is {MAX_VALUE_BYTES}"
             )
         total += size + len(change.key)
-    if total > LARGEST_COMMIT:
-        raise _too_much(f"the commit has {total} bytes; the limit is {LARGEST_COMMIT}")
+    if total > MAX_COMMIT_BYTES:
+        raise _invalid_commit_error(
+            f"the commit has {total} bytes; the limit is {MAX_COMMIT_BYTES}"
+        )
 
 
-def _too_much(why: str) -> StateInvalidError:
+def _invalid_commit_error(why: str) -> StateInvalidError:
     return StateInvalidError("invalid write to the cluster state", why=why)

@@ -11,7 +11,7 @@ import logging
 from pathlib import Path
 
 from novacron.cluster.state.engine import next_epoch
-from novacron.cluster.state.messages import Keepers, read_keepers
+from novacron.cluster.state.messages import Keepers, decode_voter_list
 from novacron.cluster.state.store import Revision
 from novacron.durable import make_directory, write_durably
 from novacron.errors import NovaCronError
@@ -25,7 +25,7 @@ def supersedes(offered: Keepers, known: Keepers | None) -> bool:
     if same_store(offered, known):
         return offered[:2] > known[:2]
     # Two nodes may bootstrap in the same second; all nodes must then prefer the same state.
-    if (offered.began, offered.nodes) > (known.began, known.nodes):
+    if (offered.origin_epoch, offered.nodes) > (known.origin_epoch, known.nodes):
         return _replaces(offered, known)
     return not _replaces(known, offered)
 
@@ -34,7 +34,7 @@ def same_store(one: Keepers, other: Keepers) -> bool:
     """Return whether two voter lists describe the same state file or etcd cluster."""
     if one.engine == other.engine == "embedded" and one.nodes != other.nodes:
         return False
-    return one.epoch == other.epoch or one.began == other.began
+    return one.epoch == other.epoch or one.origin_epoch == other.origin_epoch
 
 
 def _replaces(later: Keepers, earlier: Keepers) -> bool:
@@ -42,21 +42,21 @@ def _replaces(later: Keepers, earlier: Keepers) -> bool:
         # An older release has relayed the file's list without its origin.
         return True
     # Lists from older releases have no origin, and replace everything before them.
-    return not later.origin or later.replaces_from <= earlier.began <= later.replaces_until
+    return not later.origin or later.replaces_from <= earlier.origin_epoch <= later.replaces_until
 
 
-def founded(file_epoch: int, node: str) -> Keepers:
+def initial_list(file_epoch: int, node: str) -> Keepers:
     """Return the first voter list of a new cluster."""
     origin = next_epoch(file_epoch)
     return Keepers(file_epoch, 0, "embedded", (node,), (), origin, origin, origin)
 
 
-def recovered(epoch: int, engine: str, node: str) -> Keepers:
+def recovered_list(epoch: int, engine: str, node: str) -> Keepers:
     """Return the voter list after a recovery, which replaces all earlier ones."""
     return Keepers(epoch, 0, engine, (node,), (), epoch, 0, epoch)
 
 
-def continued(
+def next_list(
     known: Keepers | None, revision: Revision, nodes: tuple[str, ...], copies: tuple[str, ...]
 ) -> Keepers:
     """Return the voter list that the leader publishes after *known*."""
@@ -64,11 +64,11 @@ def continued(
     if known is None:
         return plain
     return plain._replace(
-        origin=known.began if known.engine == "etcd" else revision.epoch,
+        origin=known.origin_epoch if known.engine == "etcd" else revision.epoch,
         replaces_from=known.replaces_from,
         replaces_until=known.replaces_until
         if known.engine == "etcd" and known.origin
-        else known.began,
+        else known.origin_epoch,
     )
 
 
@@ -85,7 +85,7 @@ def load(path: Path) -> tuple[str, Keepers | None]:
     """Read the cluster hash and voter list; the list is None if missing or corrupt. Blocks."""
     try:
         body = json.loads(path.read_bytes())
-        return str(body["cluster"]), read_keepers(body["keepers"])
+        return str(body["cluster"]), decode_voter_list(body["keepers"])
     except FileNotFoundError:
         return "", None
     except (OSError, ValueError, KeyError, TypeError, NovaCronError) as exc:

@@ -35,10 +35,10 @@ PREFIX: Final = struct.Struct(">8sHHI")
 LENGTH: Final = struct.Struct(">I")
 DIGEST_BYTES: Final = 32
 
-MAX_HEADER: Final = 4 * MIB
+MAX_HEADER_BYTES: Final = 4 * MIB
 """Enough for tens of thousands of columns."""
 
-MAX_CONTENT: Final = 64 * MIB
+MAX_FRAME_BYTES: Final = 64 * MIB
 """A frame's uncompressed content, which a reader holds in memory. One row must fit."""
 
 MAX_ITEMS: Final = 4096
@@ -96,33 +96,33 @@ def decode_header(packed: bytes) -> Header:
         raise ValueError("the header cannot be decoded") from error
     if not isinstance(document, dict):
         raise ValueError("the header is not a map")
-    revision = _text(document, "revision")
+    revision = _parse_text(document, "revision")
     if not _DIGITS.fullmatch(revision):
         raise ValueError("the header has no valid revision")
-    engine = _text(document, "engine")
+    engine = _parse_text(document, "engine")
     if engine not in _ENGINES:
         raise ValueError("the header names an unknown engine")
     created = document.get("created")
     if not isinstance(created, float) or not 0 <= created < 1e11:
         raise ValueError("the header has no valid creation time")
     return Header(
-        _text(document, "novacron"),
+        _parse_text(document, "novacron"),
         revision,
         engine,
-        _owner(document.get("owner")),
+        _parse_owner(document.get("owner")),
         created,
-        _tables(document.get("tables")),
+        _parse_tables(document.get("tables")),
     )
 
 
-def _text(document: dict[Any, Any], name: str) -> str:
+def _parse_text(document: dict[Any, Any], name: str) -> str:
     value = document.get(name)
     if not isinstance(value, str) or len(value) > 200:
         raise ValueError(f"the header has no valid “{name}”")
     return value
 
 
-def _owner(value: Any) -> Owner | None:
+def _parse_owner(value: Any) -> Owner | None:
     match value:
         case None:
             return None
@@ -131,7 +131,7 @@ def _owner(value: Any) -> Owner | None:
     raise ValueError("the header has an invalid owner")
 
 
-def _tables(value: Any) -> tuple[Table, ...]:
+def _parse_tables(value: Any) -> tuple[Table, ...]:
     if not isinstance(value, list):
         raise ValueError("the header has no table list")
     tables = []
@@ -140,7 +140,7 @@ def _tables(value: Any) -> tuple[Table, ...]:
             case [str(name), list(columns), int(rows)] if (
                 _NAME.fullmatch(name) and type(rows) is int and rows >= 0 and columns
             ):
-                tables.append(Table(name, tuple(map(_column, columns)), rows))
+                tables.append(Table(name, tuple(map(_parse_column, columns)), rows))
             case _:
                 raise ValueError("the header has an invalid table")
     names = [table.name for table in tables]
@@ -153,7 +153,7 @@ def _tables(value: Any) -> tuple[Table, ...]:
     return tuple(tables)
 
 
-def _column(value: Any) -> Column:
+def _parse_column(value: Any) -> Column:
     match value:
         case [str(name), str(kind)] if _NAME.fullmatch(name) and kind in KINDS:
             return Column(name, kind)

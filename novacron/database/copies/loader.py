@@ -9,18 +9,18 @@ from novacron.database.copies.tables import (
     Destination,
     Report,
     Row,
+    RowChecksum,
     Snapshot,
-    Sum,
     Table,
 )
 from novacron.database.schema import revisions
 from novacron.database.store import DatabaseCorruptError, DatabaseSchemaError
 from novacron.record import Record
 
-_EVERY: int = 256
+_ROWS_PER_REPORT: int = 256
 
 
-class Loaded(Record):
+class LoadedTable(Record):
     """A table that was loaded and verified."""
 
     table: str
@@ -40,7 +40,7 @@ def check_revision(snapshot: Snapshot) -> None:
         )
 
 
-def load(snapshot: Snapshot, destination: Destination, report: Report) -> list[Loaded]:
+def load(snapshot: Snapshot, destination: Destination, report: Report) -> list[LoadedTable]:
     """Copy *snapshot* into *destination* and verify it by reading it back. Does not commit.
 
     Raises:
@@ -51,20 +51,20 @@ def load(snapshot: Snapshot, destination: Destination, report: Report) -> list[L
     report("creating tables", 0, total)
     theirs = {table.name: table for table in destination.prepare()}
     for table in snapshot.tables:
-        _compare(snapshot, table, theirs.get(table.name))
+        _check_table_fits(snapshot, table, theirs.get(table.name))
     done = 0
 
-    def new_sum(table: Table) -> Sum:
+    def new_sum(table: Table) -> RowChecksum:
         # The kinds are the destination's, so that both sides are read in the same way.
         kinds = {column.name: column.kind for column in theirs[table.name].columns}
-        return Sum([kinds[column.name] for column in table.columns])
+        return RowChecksum([kinds[column.name] for column in table.columns])
 
-    def summed(rows: Iterator[Row], into: Sum, step: str) -> Iterator[Row]:
+    def summed(rows: Iterator[Row], into: RowChecksum, step: str) -> Iterator[Row]:
         nonlocal done
         for row in rows:
             into.add(row)
             done += 1
-            if done % _EVERY == 0:
+            if done % _ROWS_PER_REPORT == 0:
                 report(step, done, 2 * total)
             yield row
         report(step, done, 2 * total)
@@ -82,19 +82,19 @@ def load(snapshot: Snapshot, destination: Destination, report: Report) -> list[L
                 why=f"{written.rows} rows with checksum {written.text} were written to {table.name}, but it has {back.rows} with {back.text}",
                 remedy="nothing was changed; check the database host's disk and memory",
             )
-    return [Loaded(table.name, found.rows, found.text) for table, found in sums]
+    return [LoadedTable(table.name, found.rows, found.text) for table, found in sums]
 
 
-def _compare(snapshot: Snapshot, table: Table, theirs: Table | None) -> None:
+def _check_table_fits(snapshot: Snapshot, table: Table, theirs: Table | None) -> None:
     if theirs is None:
         why = f"table {table.name} is not part of NovaCron's schema"
         remedy = "move that table to a separate database, and create the backup again"
     else:
         names = {column.name for column in theirs.columns}
-        strange = [column.name for column in table.columns if column.name not in names]
-        if not strange:
+        unknown = [column.name for column in table.columns if column.name not in names]
+        if not unknown:
             return
-        why = f"column {strange[0]} of table {table.name} is not part of NovaCron's schema"
+        why = f"column {unknown[0]} of table {table.name} is not part of NovaCron's schema"
         remedy = "drop that column in the source database, and create the backup again"
     raise BackupInvalidError(
         f"{snapshot.place} does not match schema version {snapshot.revision}",

@@ -13,7 +13,7 @@ from typing import Any
 
 from novacron.config.schema import DatabaseSettings
 from novacron.data_directory import DataDirectory
-from novacron.database.copies.loader import Loaded
+from novacron.database.copies.loader import LoadedTable
 from novacron.database.copies.tables import Owner, Report, Snapshot, describe
 from novacron.database.schema import SQLITE_SNAPSHOT, migrations_after, revisions
 from novacron.database.store import DatabaseSchemaError
@@ -35,14 +35,14 @@ class Verification(Record):
     """The checks that were skipped, and why."""
 
 
-class Migrated(Record):
+class MigrationResult(Record):
     before: str | None
     after: str
     backup: Path | None
     """The backup taken first; None if there was nothing to migrate or back up."""
 
 
-class Occupant(Record):
+class ExistingContent(Record):
     """The content that a restore would replace."""
 
     revision: str | None
@@ -54,8 +54,8 @@ class Occupant(Record):
     """Why it could not be read; empty if it could."""
 
 
-class Restored(Record):
-    tables: list[Loaded]
+class RestoreResult(Record):
+    tables: list[LoadedTable]
     kept: Path | None
     """Where the replaced content is now."""
     revision: str
@@ -106,28 +106,28 @@ class Operations(ABC):
     def revision(self) -> str | None: ...
 
     @abstractmethod
-    def migrate(self, report: Report) -> Migrated: ...
+    def migrate(self, report: Report) -> MigrationResult: ...
 
     @abstractmethod
     def open_snapshot(self) -> Snapshot: ...
 
     @abstractmethod
-    def alone(self, what: str, *, force: bool) -> AbstractContextManager[None]:
+    def exclusive_access(self, what: str, *, force: bool) -> AbstractContextManager[None]:
         """Ensure that no node uses the database while the operation *what* runs."""
 
     @abstractmethod
-    def occupant(self) -> Occupant | None:
+    def existing_content(self) -> ExistingContent | None:
         """Describe the content that a restore would replace, even if corrupt; None if empty."""
 
     @abstractmethod
-    def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> Restored:
+    def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> RestoreResult:
         """Replace the database with *snapshot*, under :meth:`exclusive_access`. *keep*: back up."""
 
     def owns(self, owner: Owner) -> bool:
         """Return whether *owner* is this node or its cluster."""
         return owner.id in ((self._node_id,) if owner.kind == "node" else self._authorities())
 
-    def check_adoption(self, snapshot: Snapshot) -> None:
+    def check_snapshot_owner(self, snapshot: Snapshot) -> None:
         """Raise DatabaseSchemaError if *snapshot* belongs to another node or cluster."""
         owner = snapshot.owner
         if owner is None or self.owns(owner):
@@ -138,14 +138,14 @@ class Operations(ABC):
             remedy="add --adopt to take over its data",
         )
 
-    def check_occupant(self, there: Occupant | None) -> None:
+    def check_existing_owner(self, existing: ExistingContent | None) -> None:
         """Raise DatabaseSchemaError if the database to replace is another node's or cluster's."""
         kind = self.owner.kind
-        if there is None or there.owner is None or self.owns(Owner(kind, there.owner)):
+        if existing is None or existing.owner is None or self.owns(Owner(kind, existing.owner)):
             return
         raise DatabaseSchemaError(
             f"{self.place} belongs to another {kind}",
-            why=f"the database was created by {kind} {there.owner}, but this is {self.owner}",
+            why=f"the database was created by {kind} {existing.owner}, but this is {self.owner}",
             remedy=f"correct {self.key}, or add --adopt to replace the existing content",
             key=self.key,
         )
@@ -163,7 +163,7 @@ class Operations(ABC):
             **more,
             "tables": [],
             "pending": [],
-            "backups": _list_copies(self.backups),
+            "backups": _list_backups(self.backups),
         }
         if found is None:
             return document | {"pending": migrations_after(None)}
@@ -181,7 +181,7 @@ class Operations(ABC):
         return document
 
 
-def _list_copies(directory: Path) -> list[dict[str, Any]]:
+def _list_backups(directory: Path) -> list[dict[str, Any]]:
     """List the ten newest backups of any kind in *directory*, newest first."""
     found = []
     try:
@@ -193,12 +193,12 @@ def _list_copies(directory: Path) -> list[dict[str, Any]]:
     except FileNotFoundError:
         return []
     return [
-        {"file": path, "made": instant(made), "size": size}
+        {"file": path, "made": format_timestamp(made), "size": size}
         for made, path, size in sorted(found, reverse=True)[:10]
     ]
 
 
-def instant(seconds: float) -> str:
+def format_timestamp(seconds: float) -> str:
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(seconds))
 
 

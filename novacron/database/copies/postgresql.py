@@ -12,10 +12,10 @@ from typing import Any
 from novacron import __version__
 from novacron.database.copies.loader import check_revision, load
 from novacron.database.copies.operations import (
-    Migrated,
-    Occupant,
+    ExistingContent,
+    MigrationResult,
     Operations,
-    Restored,
+    RestoreResult,
     Verification,
 )
 from novacron.database.copies.postgresql_checks import verify_postgresql
@@ -41,7 +41,7 @@ from novacron.database.schema import revisions
 from novacron.database.store import DatabaseLimitError, closed_on_error
 from novacron.errors import DatabaseError, NovaCronError
 
-_NAMED = 5
+_MAX_LISTED_NODES = 5
 
 
 class PostgresqlOperations(Operations):
@@ -62,7 +62,11 @@ class PostgresqlOperations(Operations):
         more: dict[str, Any] = {"size": None}
         try:
             with self._open(changing=False) as session:
-                more = {"nodes": None, "size": _size(session), "server": _server(session)}
+                more = {
+                    "nodes": None,
+                    "size": _size_bytes(session),
+                    "server": _server_info(session),
+                }
                 session.begin(SNAPSHOT_MODE)
                 if read_revision(session.row, self.place) is None:
                     return self._status(None, **more)
@@ -81,11 +85,11 @@ class PostgresqlOperations(Operations):
         with self._open(changing=False) as session:
             return read_revision(session.row, self.place)
 
-    def migrate(self, report: Report) -> Migrated:
+    def migrate(self, report: Report) -> MigrationResult:
         seconds = self._settings.postgresql.migrate_timeout
         with self._open(changing=True) as session:
             before = migrate_database(session, self._authorities(), report, seconds)
-        return Migrated(before, revisions()[-1], None)
+        return MigrationResult(before, revisions()[-1], None)
 
     def open_snapshot(self) -> Snapshot:
         with closed_on_error(self._open(changing=False)) as session:
@@ -93,14 +97,14 @@ class PostgresqlOperations(Operations):
             return PostgresqlSnapshot(session, self.place)
 
     @contextmanager
-    def alone(self, what: str, *, force: bool) -> Iterator[None]:
+    def exclusive_access(self, what: str, *, force: bool) -> Iterator[None]:
         with self._open(changing=True) as session:
             self._session, self._force = session, force
             if not force:
-                _check_nobody_runs(session, what)
+                _check_no_nodes_running(session, what)
             yield
 
-    def occupant(self) -> Occupant | None:
+    def existing_content(self) -> ExistingContent | None:
         session = self._session
         if not table_names(session.row):
             return None
@@ -111,9 +115,9 @@ class PostgresqlOperations(Operations):
             owner = read_authority(session.row, self.place)
         except DatabaseError as error:
             fault = error.why or error.what
-        return Occupant(revision, owner, rows, _size(session), fault)
+        return ExistingContent(revision, owner, rows, _size_bytes(session), fault)
 
-    def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> Restored:
+    def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> RestoreResult:
         """Restore *snapshot* in one transaction, which includes backing up the old content.
 
         After any error except DatabaseOutcomeUnknownError, nothing has changed.
@@ -130,9 +134,9 @@ class PostgresqlOperations(Operations):
             _lock_tables(session, names, seconds)
             if not self._force:
                 # Check again, now that no node can register.
-                _check_nobody_runs(session, "restore")
+                _check_no_nodes_running(session, "restore")
             if keep:
-                kept = self._keep(unused_name(self.backups, "replaced"), report)
+                kept = self._back_up_existing(unused_name(self.backups, "replaced"), report)
         destination = PostgresqlDestination(change, self.place, snapshot.revision)
         tables = load(snapshot, destination, report)
         destination.finish(authority)
@@ -141,9 +145,9 @@ class PostgresqlOperations(Operations):
         # Without statistics the server plans as for empty tables. The restore is done either way.
         with contextlib.suppress(DatabaseError):
             session.execute("ANALYZE")
-        return Restored(tables, kept, revisions()[-1])
+        return RestoreResult(tables, kept, revisions()[-1])
 
-    def _keep(self, path: Path, report: Report) -> Path | None:
+    def _back_up_existing(self, path: Path, report: Report) -> Path | None:
         try:
             snapshot = PostgresqlSnapshot(self._session, self.place)
             if not any(table.rows for table in snapshot.tables):
@@ -157,25 +161,25 @@ class PostgresqlOperations(Operations):
             ) from error
 
     def _open(self, *, changing: bool) -> Session:
-        return open_session(self._target, self._settings.query_timeout, changing=changing)
+        return open_session(self._target, self._settings.query_timeout, writable=changing)
 
 
-def _size(session: Session) -> int:
-    return int(session.one("SELECT pg_database_size(current_database())"))
+def _size_bytes(session: Session) -> int:
+    return int(session.fetch_value("SELECT pg_database_size(current_database())"))
 
 
-def _server(session: Session) -> dict[str, Any]:
+def _server_info(session: Session) -> dict[str, Any]:
     connections = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()"
     tls = "SELECT version || ', ' || cipher FROM pg_stat_ssl WHERE pid = pg_backend_pid() AND ssl"
     return {
         "address": session.where,
-        "version": session.one("SHOW server_version"),
-        "role": "standby" if session.one("SHOW in_hot_standby") == "on" else "primary",
-        "read_only": session.one("SHOW default_transaction_read_only") == "on",
-        "connections": session.one(connections),
-        "max_connections": int(session.one("SHOW max_connections")),
-        "checksums": session.one("SHOW data_checksums") == "on",
-        "tls": session.one(tls),
+        "version": session.fetch_value("SHOW server_version"),
+        "role": "standby" if session.fetch_value("SHOW in_hot_standby") == "on" else "primary",
+        "read_only": session.fetch_value("SHOW default_transaction_read_only") == "on",
+        "connections": session.fetch_value(connections),
+        "max_connections": int(session.fetch_value("SHOW max_connections")),
+        "checksums": session.fetch_value("SHOW data_checksums") == "on",
+        "tls": session.fetch_value(tls),
     }
 
 
@@ -185,7 +189,7 @@ def _running_nodes(session: Session) -> list[tuple[str]]:
     return session.fetch("SELECT node_id FROM node_registration WHERE stopped IS NULL ORDER BY 1")
 
 
-def _check_nobody_runs(session: Session, what: str) -> None:
+def _check_no_nodes_running(session: Session, what: str) -> None:
     """Raise DatabaseInUseError while nodes are registered as running."""
     running = _running_nodes(session)
     if not running:
@@ -199,7 +203,7 @@ def _check_nobody_runs(session: Session, what: str) -> None:
         f"{node} (last heartbeat {max(0.0, now - beats[node]):.0f} s ago)"
         if node in beats
         else f"{node} (no heartbeat)"
-        for (node,) in running[:_NAMED]
+        for (node,) in running[:_MAX_LISTED_NODES]
     ]
     more = len(running) - len(names)
     raise DatabaseInUseError(

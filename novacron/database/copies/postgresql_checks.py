@@ -48,7 +48,7 @@ def verify_postgresql(
             findings.extend(check)
         except DatabaseCorruptError as error:
             findings.append(Finding(error.why, error.remedy))
-    if session.one("SHOW data_checksums") != "on":
+    if session.fetch_value("SHOW data_checksums") != "on":
         notes.append(
             "the server has page checksums disabled, so a flipped bit in a value goes undetected"
         )
@@ -70,10 +70,10 @@ def _owner_findings(
 def _schema_findings(session: Session, place: str) -> Iterator[Finding]:
     if require_revision(session, place) == revisions()[-1]:
         differs = "{name} is {found}, but the migrations define it as {wanted}"
-        yield from schema_findings(_definitions(session), _model, differs)
+        yield from schema_findings(_definitions(session), _expected_definitions, differs)
 
 
-def _model(raw: sqlite3.Connection) -> dict[str, str]:
+def _expected_definitions(raw: sqlite3.Connection) -> dict[str, str]:
     found = {}
     for (table,) in raw.execute("SELECT name FROM sqlite_schema WHERE type = 'table'").fetchall():
         if table == STAMP_TABLE or table.startswith("sqlite_"):
@@ -82,7 +82,9 @@ def _model(raw: sqlite3.Connection) -> dict[str, str]:
         for _cid, name, declared, notnull, _default, pk in raw.execute(
             f"PRAGMA table_info({quoted(table)})"
         ):
-            found[f"column {table}.{name}"] = _column(affinity(declared), bool(notnull or pk))
+            found[f"column {table}.{name}"] = _describe_column(
+                affinity(declared), bool(notnull or pk)
+            )
             if pk:
                 key.append((pk, name))
         found[f"key of {table}"] = ", ".join(name for _, name in sorted(key))
@@ -91,7 +93,7 @@ def _model(raw: sqlite3.Connection) -> dict[str, str]:
         ).fetchall():
             columns = [row[2] for row in raw.execute(f"PRAGMA index_info({quoted(index)})")]
             if origin == "c":
-                found[f"index {index}"] = _index(bool(unique), columns)
+                found[f"index {index}"] = _describe_index(bool(unique), columns)
             elif origin == "u":
                 found[f"uniqueness of {table} ({', '.join(columns)})"] = "kept"
         keys: dict[int, list[tuple[str, str, str]]] = {}
@@ -100,7 +102,9 @@ def _model(raw: sqlite3.Connection) -> dict[str, str]:
         ):
             keys.setdefault(number, []).append((parent, column, other))
         for parts in keys.values():
-            name = _reference(table, [p[1] for p in parts], parts[0][0], [p[2] for p in parts])
+            name = _describe_foreign_key(
+                table, [p[1] for p in parts], parts[0][0], [p[2] for p in parts]
+            )
             found[name] = "kept"
     return found
 
@@ -109,7 +113,9 @@ def _definitions(session: Session) -> dict[str, str]:
     found = {}
     for table, name, kind, notnull, _generated in catalogue_columns(session):
         if table != STAMP_TABLE:
-            found[f"column {table}.{name}"] = _column(KINDS_OF_TYPES.get(kind, kind), notnull)
+            found[f"column {table}.{name}"] = _describe_column(
+                KINDS_OF_TYPES.get(kind, kind), notnull
+            )
     for table, index, unique, primary, columns, constrained in session.fetch(
         "SELECT t.relname, i.relname, x.indisunique, x.indisprimary, ARRAY(SELECT a.attname::text"
         " FROM unnest(x.indkey) WITH ORDINALITY k(number, place) JOIN pg_attribute a"
@@ -123,23 +129,23 @@ def _definitions(session: Session) -> dict[str, str]:
         if primary:
             found[f"key of {table}"] = ", ".join(columns)
         elif not constrained:
-            found[f"index {index}"] = _index(unique, columns)
+            found[f"index {index}"] = _describe_index(unique, columns)
         elif unique:
             found[f"uniqueness of {table} ({', '.join(columns)})"] = "kept"
     for table, parent, columns, others in foreign_keys(session):
-        found[_reference(table, columns, parent, others)] = "kept"
+        found[_describe_foreign_key(table, columns, parent, others)] = "kept"
     return found
 
 
-def _reference(table: str, columns: list[str], parent: str, others: list[str]) -> str:
+def _describe_foreign_key(table: str, columns: list[str], parent: str, others: list[str]) -> str:
     return f"reference from {table} ({', '.join(columns)}) to {parent} ({', '.join(others)})"
 
 
-def _column(kind: str, notnull: bool) -> str:
+def _describe_column(kind: str, notnull: bool) -> str:
     return f"{kind}, {'not null' if notnull else 'null'}"
 
 
-def _index(unique: bool, columns: list[str]) -> str:
+def _describe_index(unique: bool, columns: list[str]) -> str:
     return f"{'unique, ' if unique else ''}on {', '.join(columns)}"
 
 
@@ -175,7 +181,7 @@ def _reference_findings(session: Session) -> Iterator[Finding]:
 
 
 def _index_findings(session: Session, full: bool, notes: list[str]) -> Iterator[Finding]:
-    schema = session.one(
+    schema = session.fetch_value(
         "SELECT extnamespace::regnamespace::text FROM pg_extension WHERE extname = 'amcheck'"
     )
     if schema is None:

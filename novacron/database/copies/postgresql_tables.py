@@ -16,8 +16,8 @@ from novacron.database.copies.tables import (
     Row,
     Table,
     column_list,
-    ordered,
     quoted,
+    sort_by_dependency,
 )
 from novacron.database.postgresql.migrate import SchemaChange
 from novacron.database.postgresql.schema import read_authority, read_revision, table_names
@@ -74,11 +74,11 @@ class PostgresqlDestination:
         self._revision = revision
 
     def prepare(self) -> tuple[Table, ...]:
-        there = ", ".join(map(quoted, table_names(self._session.row)))
-        if there:
+        existing = ", ".join(map(quoted, table_names(self._session.row)))
+        if existing:
             # No CASCADE: objects that others built on these tables are not ours to drop.
             try:
-                self._session.execute(f"DROP TABLE {there}")
+                self._session.execute(f"DROP TABLE {existing}")
             except DatabaseInvalidError as error:
                 if not isinstance(error.__cause__, psycopg.errors.DependentObjectsStillExist):
                     raise
@@ -106,7 +106,7 @@ class PostgresqlDestination:
                 for row in rows:
                     number += 1
                     copy.write_row(row)
-                    watch.alive()
+                    watch.note_activity()
         except DatabaseError as error:
             cause = error.__cause__
             if not isinstance(cause, psycopg.DataError | psycopg.IntegrityError):
@@ -155,9 +155,9 @@ def copy_out(session: Session, table: Table) -> Iterator[Row]:
     ):
         copy.set_types([types[column.name] for column in table.columns])
         for row in copy.rows():
-            watch.alive()
+            watch.note_activity()
             yield row
-            watch.alive()
+            watch.note_activity()
 
 
 def postgresql_tables(session: Session, *, count: bool = True) -> tuple[Table, ...]:
@@ -183,9 +183,9 @@ def postgresql_tables(session: Session, *, count: bool = True) -> tuple[Table, .
         refers.setdefault(name, []).append(other)
     tables = []
     for name in names:
-        rows = session.one(f"SELECT count(*) FROM {quoted(name)}") if count else 0
+        rows = session.fetch_value(f"SELECT count(*) FROM {quoted(name)}") if count else 0
         tables.append(Table(name, tuple(columns[name]), rows))
-    return ordered(tables, refers)
+    return sort_by_dependency(tables, refers)
 
 
 def catalogue_columns(session: Session) -> list[tuple[str, str, str, bool, bool]]:

@@ -15,8 +15,8 @@ from novacron.database.copies.backup_format import (
     DIGEST_BYTES,
     LENGTH,
     MAGIC,
-    MAX_CONTENT,
-    MAX_HEADER,
+    MAX_FRAME_BYTES,
+    MAX_HEADER_BYTES,
     MAX_ITEMS,
     PREFIX,
     VERSION,
@@ -92,8 +92,8 @@ class BackupFile:
     def _read_header(self) -> Header:
         prefix = self._file.read(PREFIX.size)
         if not prefix.startswith(MAGIC):
-            raise self._invalid("the file does not start with a backup signature")
-        prefix += self._take(PREFIX.size - len(prefix))
+            raise self._invalid_error("the file does not start with a backup signature")
+        prefix += self._read_exactly(PREFIX.size - len(prefix))
         _magic, version, reserved, length = PREFIX.unpack(prefix)
         if version != VERSION:
             raise BackupInvalidError(
@@ -101,13 +101,13 @@ class BackupFile:
                 why=f"the backup has format version {version}, and this release supports version {VERSION}",
                 remedy="use the NovaCron release that wrote it, or a later one",
             )
-        if reserved or length > MAX_HEADER:
-            raise self._invalid("the file prefix is corrupt")
-        packed = self._take(length)
+        if reserved or length > MAX_HEADER_BYTES:
+            raise self._invalid_error("the file prefix is corrupt")
+        packed = self._read_exactly(length)
         try:
             header = decode_header(packed)
         except ValueError as error:
-            raise self._invalid(str(error)) from error
+            raise self._invalid_error(str(error)) from error
         self._hash.update(prefix + packed)
         self._start = self._file.tell()
         return header
@@ -120,47 +120,47 @@ class BackupFile:
     def _read_frames(self) -> Iterator[tuple[int, list[Row]]]:
         import zstandard
 
-        decompress = zstandard.ZstdDecompressor(max_window_size=MAX_CONTENT)
+        decompress = zstandard.ZstdDecompressor(max_window_size=MAX_FRAME_BYTES)
         hashed = self._hash.copy()
         self._file.seek(self._start)
         counts = [0] * len(self.tables)
         last = 0
         while True:
-            field = self._take(LENGTH.size)
+            field = self._read_exactly(LENGTH.size)
             hashed.update(field)
             (length,) = LENGTH.unpack(field)
             if length == 0:
                 break
-            if length > MAX_CONTENT:
-                raise self._invalid("a frame exceeds the maximum size")
-            frame = self._take(length)
+            if length > MAX_FRAME_BYTES:
+                raise self._invalid_error("a frame exceeds the maximum size")
+            frame = self._read_exactly(length)
             hashed.update(frame)
             try:
                 # Check the size before allocating anything.
                 size = zstandard.get_frame_parameters(frame).content_size
-                if not 0 < size <= MAX_CONTENT:
-                    raise self._invalid("a frame declares an invalid size")
+                if not 0 < size <= MAX_FRAME_BYTES:
+                    raise self._invalid_error("a frame declares an invalid size")
                 content = decompress.decompress(frame, allow_extra_data=False)
             except zstandard.ZstdError as error:
-                raise self._invalid("a frame cannot be decompressed") from error
+                raise self._invalid_error("a frame cannot be decompressed") from error
             index, rows = self._decode(content)
             if index < last:
-                raise self._invalid("the tables are out of order")
+                raise self._invalid_error("the tables are out of order")
             last = index
             counts[index] += len(rows)
             yield index, rows
-        digest = self._take(DIGEST_BYTES)
+        digest = self._read_exactly(DIGEST_BYTES)
         if digest != hashed.digest():
-            raise self._invalid("checksum mismatch: the file was modified")
+            raise self._invalid_error("checksum mismatch: the file was modified")
         if self._file.read(1):
-            raise self._invalid("unexpected data after the end of the backup")
+            raise self._invalid_error("unexpected data after the end of the backup")
         for table, count in zip(self.tables, counts, strict=True):
             if count != table.rows:
-                raise self._invalid(
+                raise self._invalid_error(
                     f"the file has {count} of the {table.rows} rows of {table.name}"
                 )
         if self.sha256 not in ("", hashed.hexdigest()):
-            raise self._invalid("the file changed while it was being read")
+            raise self._invalid_error("the file changed while it was being read")
         self.sha256 = hashed.hexdigest()
 
     def _decode(self, content: bytes) -> tuple[int, list[Row]]:
@@ -169,35 +169,35 @@ class BackupFile:
                 content, max_array_len=MAX_ITEMS, max_map_len=0, max_ext_len=0
             )
         except (ValueError, msgpack.UnpackException) as error:
-            raise self._invalid("a frame cannot be decoded") from error
+            raise self._invalid_error("a frame cannot be decoded") from error
         match found:
             case [int(index), list(rows)] if type(index) is int and rows:
                 if not 0 <= index < len(self.tables):
-                    raise self._invalid("a frame refers to an unknown table")
+                    raise self._invalid_error("a frame refers to an unknown table")
             case _:
-                raise self._invalid("a frame holds no rows")
+                raise self._invalid_error("a frame holds no rows")
         width = len(self.tables[index].columns)
         for row in rows:
             if not isinstance(row, list) or len(row) != width:
-                raise self._invalid(
+                raise self._invalid_error(
                     f"a row of {self.tables[index].name} has the wrong number of columns"
                 )
             for value in row:
                 kind = type(value)
                 if kind is int:
                     if value not in _INTEGERS:
-                        raise self._invalid("an integer exceeds 64 bits")
+                        raise self._invalid_error("an integer exceeds 64 bits")
                 elif value is not None and kind not in (str, float, bytes):
-                    raise self._invalid("a value has an unknown type")
+                    raise self._invalid_error("a value has an unknown type")
         return index, rows
 
-    def _take(self, count: int) -> bytes:
+    def _read_exactly(self, count: int) -> bytes:
         data = self._file.read(count)
         if len(data) < count:
-            raise self._invalid("the file is truncated")
+            raise self._invalid_error("the file is truncated")
         return data
 
-    def _invalid(self, why: str) -> BackupInvalidError:
+    def _invalid_error(self, why: str) -> BackupInvalidError:
         return BackupInvalidError(
             f"the backup {self.path} cannot be used",
             why=why,

@@ -11,23 +11,23 @@ from typing import Any
 
 from novacron.data_directory import DataDirectory
 from novacron.database.copies.operations import (
+    ExistingContent,
     Finding,
-    Migrated,
-    Occupant,
+    MigrationResult,
     Operations,
-    Restored,
+    RestoreResult,
     Verification,
     broken_reference,
     schema_findings,
 )
-from novacron.database.copies.sqlite_restore import restore_file, stopped_node
+from novacron.database.copies.sqlite_restore import lock_out_node, restore_file
 from novacron.database.copies.sqlite_tables import SqliteSnapshot, sqlite_tables
 from novacron.database.copies.tables import Owner, Report, Snapshot, read_errors
 from novacron.database.schema import revisions
-from novacron.database.sqlite.backup import backup_directory, make_backup, prune_backups
+from novacron.database.sqlite.backup import backup_directory, create_backup, prune_backups
 from novacron.database.sqlite.connection import open_reader
-from novacron.database.sqlite.files import total_size
-from novacron.database.sqlite.integrity import check_header, check_pages, explained
+from novacron.database.sqlite.files import total_size_bytes
+from novacron.database.sqlite.integrity import check_header, check_pages, errors_as_corruption
 from novacron.database.sqlite.schema import check_owner, read_state, upgrade
 from novacron.database.sqlite.startup import file_errors
 from novacron.database.sqlite.wal import count_lost_commits
@@ -55,7 +55,7 @@ class SqliteOperations(Operations):
         node = running_node(self._data)
         if not self._path.exists():
             return self._status(None, node=node, size=None)
-        size = total_size(self._path)
+        size = total_size_bytes(self._path)
         try:
             with closing(self.open_snapshot()) as snapshot:
                 return self._status(snapshot, node=node, size=size)
@@ -63,13 +63,13 @@ class SqliteOperations(Operations):
             return self._status(error, node=node, size=size)
 
     def verify(self, *, full: bool) -> Verification:
-        self._must_be_there()
+        self._check_exists()
         path, done = self._path, Verification([], [])
 
         @contextmanager
         def step() -> Iterator[None]:
             try:
-                with read_errors(path), explained(path):
+                with read_errors(path), errors_as_corruption(path):
                     yield
             except (DatabaseCorruptError, DatabaseSchemaError) as error:
                 done.findings.append(Finding(error.why or error.what, error.remedy))
@@ -89,10 +89,10 @@ class SqliteOperations(Operations):
                 with step():
                     for table, _, parent, _ in raw.execute("PRAGMA foreign_key_check").fetchmany(3):
                         done.findings.append(broken_reference(table, parent))
-                self._verify_log(done)
+                self._verify_wal(done)
         return done
 
-    def _verify_log(self, done: Verification) -> None:
+    def _verify_wal(self, done: Verification) -> None:
         if running_node(self._data):
             done.notes.append(
                 "the write-ahead log was not checked: a running node is writing to it"
@@ -107,54 +107,54 @@ class SqliteOperations(Operations):
         with closing(self.open_snapshot()) as snapshot:
             return snapshot.revision
 
-    def migrate(self, report: Report) -> Migrated:
-        self._must_be_there()
+    def migrate(self, report: Report) -> MigrationResult:
+        self._check_exists()
         path, newest = self._path, revisions()[-1]
-        with stopped_node(self._data, "migrate"), file_errors(path):
-            with explained(path), closing(open_reader(path)) as raw:
+        with lock_out_node(self._data, "migrate"), file_errors(path):
+            with errors_as_corruption(path), closing(open_reader(path)) as raw:
                 state = read_state(raw, path)
                 check_owner(state, path, self._node_id)
                 if state.revision is None or state.revision == newest:
-                    return Migrated(state.revision, newest, None)
+                    return MigrationResult(state.revision, newest, None)
                 # As at boot: a corrupt file is neither worth a backup nor safe to change.
                 report("checking the database file")
                 check_pages(raw, path, full=False)
-                backup = make_backup(raw, path, state.revision, progress=report)
+                backup = create_backup(raw, path, state.revision, progress=report)
             report(f"migrating from version {state.revision} to {newest}")
             upgrade(path)
             prune_backups(path, max(1, self._settings.backups))
-        return Migrated(state.revision, newest, backup)
+        return MigrationResult(state.revision, newest, backup)
 
     def open_snapshot(self) -> Snapshot:
-        self._must_be_there()
+        self._check_exists()
         return SqliteSnapshot(self._path, busy_timeout=self._settings.busy_timeout)
 
-    def alone(self, what: str, *, force: bool) -> AbstractContextManager[None]:
+    def exclusive_access(self, what: str, *, force: bool) -> AbstractContextManager[None]:
         """Lock out the node, even with *force*: it would keep writing to the replaced file."""
-        return stopped_node(self._data, what)
+        return lock_out_node(self._data, what)
 
-    def occupant(self) -> Occupant | None:
+    def existing_content(self) -> ExistingContent | None:
         path = self._path
         if not path.exists():
             return None
         revision, owner, rows, fault = None, None, 0, ""
         try:
-            with read_errors(path), explained(path):
+            with read_errors(path), errors_as_corruption(path):
                 check_header(path)
                 with closing(open_reader(path)) as raw:
                     revision, owner = read_state(raw, path)
                     rows = sum(table.rows for table in sqlite_tables(raw))
         except DatabaseError as error:
             fault = error.why or error.what
-        return Occupant(revision, owner, rows, total_size(path), fault)
+        return ExistingContent(revision, owner, rows, total_size_bytes(path), fault)
 
-    def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> Restored:
+    def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> RestoreResult:
         """Restore *snapshot* into a new file. The old file is always retained."""
         return restore_file(
             snapshot, self._path, self._data, self._node_id, self._settings.busy_timeout, report
         )
 
-    def _must_be_there(self) -> None:
+    def _check_exists(self) -> None:
         if not self._path.exists():
             raise DatabaseUnavailableError(
                 f"database {self._path} does not exist",

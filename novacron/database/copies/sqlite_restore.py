@@ -14,7 +14,7 @@ from pathlib import Path
 
 from novacron.data_directory import DataDirectory
 from novacron.database.copies.loader import check_revision, load
-from novacron.database.copies.operations import Restored
+from novacron.database.copies.operations import RestoreResult
 from novacron.database.copies.sqlite_tables import SqliteDestination
 from novacron.database.copies.tables import DatabaseInUseError, Report, Snapshot
 from novacron.database.schema import revisions
@@ -23,16 +23,16 @@ from novacron.database.sqlite.connection import open_reader, open_writer
 from novacron.database.sqlite.errors import mapped_errors
 from novacron.database.sqlite.files import (
     create_private,
-    log_size,
     overwrite,
     rename_durably,
-    replacement,
+    replacement_path,
     stamped_name,
     suspect_marker,
     sync_file,
     temporary_database,
+    wal_size_bytes,
 )
-from novacron.database.sqlite.integrity import explained
+from novacron.database.sqlite.integrity import errors_as_corruption
 from novacron.database.sqlite.startup import file_errors
 from novacron.database.store import DatabaseCorruptError, DatabaseTransientError
 from novacron.durable import fsync_directory, make_directory
@@ -41,7 +41,7 @@ from novacron.units import NodeId
 
 
 @contextmanager
-def stopped_node(data: DataDirectory, what: str) -> Iterator[None]:
+def lock_out_node(data: DataDirectory, what: str) -> Iterator[None]:
     """Hold the data directory's lock during the operation *what*, so that no node can start.
 
     Raises DatabaseInUseError if a node is running on *data*.
@@ -68,7 +68,7 @@ def restore_file(
     node_id: NodeId,
     busy_timeout: float,
     report: Report,
-) -> Restored:
+) -> RestoreResult:
     """Replace the database at *path* with *snapshot*, migrated and owned by *node_id*.
 
     Call within :func:`lock_out_node`. After a DatabaseError, the old database is untouched.
@@ -86,38 +86,38 @@ def restore_file(
                 destination.finish()
             with closing(open_reader(temporary)) as raw:
                 integrity.check_pages(raw, temporary, full=True)
-            kept = _exchange(temporary, path, data, busy_timeout)
-    return Restored(tables, kept, revisions()[-1])
+            kept = _swap_in(temporary, path, data, busy_timeout)
+    return RestoreResult(tables, kept, revisions()[-1])
 
 
-def _exchange(ready: Path, path: Path, data: DataDirectory, busy_timeout: float) -> Path | None:
+def _swap_in(ready: Path, path: Path, data: DataDirectory, busy_timeout: float) -> Path | None:
     """Move the synced file *ready* to *path*, and return where the old database is now.
 
     Raises DatabaseTransientError if *path* is in use, or OSError; nothing was changed then.
     """
-    integrity.set_orphans_aside(path, data)
+    integrity.quarantine_orphans(path, data)
     if not path.exists():
         rename_durably(ready, path)
         kept = None
-    elif _fold(path, busy_timeout):
-        kept = _keep(path)
+    elif _checkpoint_wal(path, busy_timeout):
+        kept = _preserve_old_file(path)
         overwrite(ready, path)
     else:
         # The old file and its log must be preserved together. Between the two renames *path* does
         # not exist, and the next boot moves the replacement there.
-        rename_durably(ready, replacement(path))
-        kept = integrity.set_aside(path, data)
-        rename_durably(replacement(path), path)
+        rename_durably(ready, replacement_path(path))
+        kept = integrity.quarantine_database(path, data)
+        rename_durably(replacement_path(path), path)
     # The marker was about the replaced file.
     suspect_marker(path).unlink(missing_ok=True)
     return kept
 
 
-def _fold(path: Path, busy_timeout: float) -> bool:
+def _checkpoint_wal(path: Path, busy_timeout: float) -> bool:
     """Checkpoint the write-ahead log into *path*; return False if they are too corrupt."""
     try:
         integrity.check_header(path)
-        with explained(path), closing(open_writer(path)) as raw:
+        with errors_as_corruption(path), closing(open_writer(path)) as raw:
             raw.execute(f"PRAGMA busy_timeout={int(busy_timeout * 1000)}").close()
             busy, _pages, _moved = raw.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()
     except DatabaseCorruptError:
@@ -129,10 +129,10 @@ def _fold(path: Path, busy_timeout: float) -> bool:
             remedy=f"find the process with “fuser {path}” and stop it",
             key="database.path",
         )
-    return log_size(path) == 0
+    return wal_size_bytes(path) == 0
 
 
-def _keep(path: Path) -> Path:
+def _preserve_old_file(path: Path) -> Path:
     """Hard-link or copy *path* to a timestamped name, so that replacing it loses nothing."""
     kept = stamped_name(path.parent, f"{path.name}.replaced.")
     try:

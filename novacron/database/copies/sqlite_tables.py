@@ -18,24 +18,24 @@ from novacron.database.copies.tables import (
     Row,
     Table,
     column_list,
-    ordered,
     quoted,
     read_errors,
+    sort_by_dependency,
 )
 from novacron.database.schema import revisions
 from novacron.database.sqlite.connection import (
     FIRST_READ,
-    open_patiently,
     open_reader,
     open_scratch,
+    open_with_retry,
 )
 from novacron.database.sqlite.files import sync_file
-from novacron.database.sqlite.integrity import check_header, check_pages, explained
-from novacron.database.sqlite.schema import fill, read_state, upgrade, write_owner
+from novacron.database.sqlite.integrity import check_header, check_pages, errors_as_corruption
+from novacron.database.sqlite.schema import initialize, read_state, upgrade, write_owner
 from novacron.database.store import DatabaseCorruptError, DatabaseSchemaError, closed_on_error
 from novacron.units import NodeId
 
-ROWS_AT_ONCE: Final = 256
+FETCH_BATCH_ROWS: Final = 256
 
 _HIDDEN_GENERATED: Final = (2, 3)
 """The ``table_xinfo`` codes of generated columns, whose values are not copied."""
@@ -53,10 +53,10 @@ class SqliteSnapshot:
         """
         self.place = str(path)
         self._path = path
-        with read_errors(path), explained(path):
+        with read_errors(path), errors_as_corruption(path):
             check_header(path)
-            self._raw = open_patiently(open_reader, path, f"BEGIN; {FIRST_READ}", busy_timeout)
-        with closed_on_error(self._raw), explained(path):
+            self._raw = open_with_retry(open_reader, path, f"BEGIN; {FIRST_READ}", busy_timeout)
+        with closed_on_error(self._raw), errors_as_corruption(path):
             state = read_state(self._raw, path)
             if state.revision is None:
                 raise DatabaseSchemaError(
@@ -72,7 +72,7 @@ class SqliteSnapshot:
         """Check every page, and every index against its table. Raises DatabaseCorruptError."""
         report("checking the file")
         try:
-            with explained(self._path):
+            with errors_as_corruption(self._path):
                 check_pages(self._raw, self._path, full=True)
         except DatabaseCorruptError as error:
             raise DatabaseCorruptError(
@@ -98,7 +98,7 @@ class SqliteDestination:
         self._node_id = node_id
         self._newest = revision == revisions()[-1]
         if self._newest:
-            fill(path, node_id, scratch=True)
+            initialize(path, node_id, scratch=True)
         else:
             upgrade(path, revision)
         self._raw = open_scratch(path)
@@ -168,7 +168,7 @@ def sqlite_tables(raw: sqlite3.Connection) -> tuple[Table, ...]:
         (rows,) = raw.execute(f"SELECT count(*) FROM {quoted(name)}").fetchone()
         tables.append(Table(name, columns, rows))
         refers[name] = [row[2] for row in raw.execute(f"PRAGMA foreign_key_list({quoted(name)})")]
-    return ordered(tables, refers)
+    return sort_by_dependency(tables, refers)
 
 
 def affinity(declared: str) -> str:
@@ -186,7 +186,7 @@ def affinity(declared: str) -> str:
 
 
 def _rows(raw: sqlite3.Connection, table: Table, path: Path) -> Iterator[Row]:
-    with explained(path):
+    with errors_as_corruption(path):
         cursor = raw.execute(f"SELECT {column_list(table)} FROM {quoted(table.name)}")
-        while batch := cursor.fetchmany(ROWS_AT_ONCE):
+        while batch := cursor.fetchmany(FETCH_BATCH_ROWS):
             yield from batch

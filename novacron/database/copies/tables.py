@@ -121,7 +121,7 @@ class Destination(Protocol):
         ...
 
 
-class Sum:
+class RowChecksum:
     """An order-independent count and checksum of rows, since engines sort text differently.
 
     The sum modulo 2^128 of the rows' BLAKE2b hashes (a multiset hash: Bellare and Micciancio, "A
@@ -137,7 +137,9 @@ class Sum:
         self.value = 0
 
     def add(self, row: Row) -> None:
-        data = self._pack([alike(v, kind) for v, kind in zip(row, self._kinds, strict=True)])
+        data = self._pack(
+            [normalize_value(v, kind) for v, kind in zip(row, self._kinds, strict=True)]
+        )
         hashed = hashlib.blake2b(data, digest_size=16).digest()
         self.rows += 1
         self.value = (self.value + int.from_bytes(hashed, "big")) % _MODULUS
@@ -147,7 +149,7 @@ class Sum:
         return f"{self.value:032x}"
 
 
-def alike(value: Any, kind: str) -> Any:
+def normalize_value(value: Any, kind: str) -> Any:
     """Normalise *value* for a column of *kind*, so that both engines yield the same checksum."""
     if kind == "real" and isinstance(value, int):
         return float(value)
@@ -160,7 +162,9 @@ def alike(value: Any, kind: str) -> Any:
     return value
 
 
-def ordered(tables: Iterable[Table], refers: Mapping[str, Iterable[str]]) -> tuple[Table, ...]:
+def sort_by_dependency(
+    tables: Iterable[Table], references: Mapping[str, Iterable[str]]
+) -> tuple[Table, ...]:
     """Sort *tables* so that referenced ones come first. Raises BackupInvalidError on a cycle."""
     left = {table.name: table for table in sorted(tables)}
     found: list[Table] = []
@@ -168,7 +172,7 @@ def ordered(tables: Iterable[Table], refers: Mapping[str, Iterable[str]]) -> tup
         ready = [
             name
             for name in left
-            if not any(other in left and other != name for other in refers.get(name, ()))
+            if not any(other in left and other != name for other in references.get(name, ()))
         ]
         if not ready:
             raise BackupInvalidError(

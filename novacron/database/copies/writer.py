@@ -18,7 +18,7 @@ import msgpack  # type: ignore[import-untyped]
 from novacron.database.copies.backup_format import (
     BATCH_BYTES,
     LENGTH,
-    MAX_CONTENT,
+    MAX_FRAME_BYTES,
     MAX_ITEMS,
     Header,
     encode_header,
@@ -37,7 +37,7 @@ from novacron.durable import fsync_directory, make_directory
 from novacron.errors import DatabaseError
 from novacron.record import Record
 
-LEVEL = 3
+ZSTD_LEVEL = 3
 """The default: at 300 MB/s per core it outpaces the rows, and higher levels gain little."""
 
 
@@ -69,14 +69,14 @@ def write_backup(snapshot: Snapshot, path: Path, version: str, report: Report) -
         snapshot.tables,
     )
     try:
-        with _new_file(path) as file:
+        with _create_atomically(path) as file:
             digest = _write(snapshot, header, file, report)
             report("syncing to disk", header.rows, header.rows, file.tell())
             file.flush()
             os.fsync(file.fileno())
             size = file.tell()
     except OSError as error:
-        raise _unwritable(error, path) from error
+        raise _write_error(error, path) from error
     return Backup(path, header, size, digest)
 
 
@@ -84,7 +84,7 @@ def _write(snapshot: Snapshot, header: Header, file: BinaryIO, report: Report) -
     import zstandard
 
     hashed = hashlib.sha256()
-    compress = zstandard.ZstdCompressor(level=LEVEL, write_content_size=True).compress
+    compress = zstandard.ZstdCompressor(level=ZSTD_LEVEL, write_content_size=True).compress
     done = 0
 
     def put(data: bytes) -> None:
@@ -126,9 +126,9 @@ def _batches(index: int, table: Table, rows: Iterator[Row]) -> Iterator[tuple[by
         try:
             packed = packer.pack(list(row))
         except UnicodeEncodeError as error:
-            raise _unfit(table, "text that is not UTF-8") from error
-        if len(packed) > MAX_CONTENT // 2:
-            raise _unfit(table, f"{len(packed)} bytes, more than the format allows")
+            raise _invalid_row_error(table, "text that is not UTF-8") from error
+        if len(packed) > MAX_FRAME_BYTES // 2:
+            raise _invalid_row_error(table, f"{len(packed)} bytes, more than the format allows")
         if parts and (size + len(packed) > BATCH_BYTES or len(parts) == MAX_ITEMS):
             yield content(), len(parts)
             parts, size = [], 0
@@ -138,7 +138,7 @@ def _batches(index: int, table: Table, rows: Iterator[Row]) -> Iterator[tuple[by
         yield content(), len(parts)
 
 
-def _unfit(table: Table, why: str) -> BackupInvalidError:
+def _invalid_row_error(table: Table, why: str) -> BackupInvalidError:
     return BackupInvalidError(
         f"cannot back up a row of {table.name}",
         why=f"the row contains {why}",
@@ -151,16 +151,16 @@ def unused_name(directory: Path, stem: str) -> Path:
     try:
         make_directory(directory)
     except OSError as error:
-        raise _unwritable(error, directory) from error
+        raise _write_error(error, directory) from error
     return stamped_name(directory, f"{stem}-", ".ncb")
 
 
 @contextmanager
-def _new_file(path: Path) -> Iterator[BinaryIO]:
+def _create_atomically(path: Path) -> Iterator[BinaryIO]:
     """Yield an unnamed file that becomes *path* if the block completes without an error."""
     if os.path.lexists(path):
-        raise _exists(path)
-    descriptor, temporary = _open(path)
+        raise _exists_error(path)
+    descriptor, temporary = _open_temporary(path)
     try:
         with os.fdopen(descriptor, "wb", closefd=False) as file:
             yield file
@@ -173,7 +173,7 @@ def _new_file(path: Path) -> Iterator[BinaryIO]:
             else:
                 os.link(temporary, path)
         except FileExistsError as error:
-            raise _exists(path) from error
+            raise _exists_error(path) from error
         except OSError as error:
             if temporary is None or error.errno not in (errno.EPERM, errno.EOPNOTSUPP):
                 raise
@@ -187,7 +187,7 @@ def _new_file(path: Path) -> Iterator[BinaryIO]:
                 temporary.unlink(missing_ok=True)
 
 
-def _open(path: Path) -> tuple[int, Path | None]:
+def _open_temporary(path: Path) -> tuple[int, Path | None]:
     """Open an unnamed file beside *path*, or a named temporary one if that is unsupported."""
     try:
         return os.open(path.parent, os.O_WRONLY | os.O_TMPFILE | os.O_CLOEXEC, 0o600), None
@@ -199,7 +199,7 @@ def _open(path: Path) -> tuple[int, Path | None]:
     return os.open(temporary, flags, 0o600), temporary
 
 
-def _exists(path: Path) -> BackupExistsError:
+def _exists_error(path: Path) -> BackupExistsError:
     if path.is_dir():
         return BackupExistsError(
             f"cannot write the backup {path}",
@@ -213,7 +213,7 @@ def _exists(path: Path) -> BackupExistsError:
     )
 
 
-def _unwritable(error: OSError, path: Path) -> DatabaseError:
+def _write_error(error: OSError, path: Path) -> DatabaseError:
     if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
         return DatabaseFullError(
             f"the backup {path} cannot be written",

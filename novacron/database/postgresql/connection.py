@@ -23,29 +23,29 @@ from novacron.database.postgresql.errors import (
     CANCELLED,
     STALE_STATEMENT,
     is_fatal,
-    says_unreplicated,
+    is_unreplicated_warning,
     sqlstate,
 )
 from novacron.database.postgresql.exchange import (
-    Answer,
-    Expected,
+    ConnectionLostError,
+    DeadlineExceededError,
     Key,
-    LostError,
     Mode,
-    OverdueError,
+    PendingResult,
+    Response,
     Step,
 )
-from novacron.database.postgresql.parameters import CONTEXT, Bound
+from novacron.database.postgresql.parameters import CONTEXT, BoundStatement
 from novacron.database.postgresql.target import Endpoint
 from novacron.database.postgresql.timeline import Timeline
 from novacron.database.store import DatabaseMisuseError
 
-CANCEL_GRACE = 2.0
+CANCEL_TIMEOUT_SECONDS = 2.0
 """If the server has not cancelled a statement by then, the connection is closed."""
 
-PREPARE_AFTER = 2
+PREPARE_AFTER_USES = 2
 """Per connection; a statement that runs only once is not worth preparing."""
-MOST_PREPARED = 200
+MAX_PREPARED_STATEMENTS = 200
 """Per connection; each costs the server a few kilobytes."""
 CHUNK_ROWS = 512
 """Rows that libpq returns at a time, so that an oversized result is detected early."""
@@ -86,11 +86,11 @@ class Connection:
         self._names = itertools.count()
         # Unique statement names: behind a pooler that shares sessions, an unknown name then fails
         # instead of running another connection's statement.
-        self._stem = secrets.token_hex(4).encode()
-        self._expected: deque[Expected] = deque()
-        self._answer = Answer()
+        self._name_prefix = secrets.token_hex(4).encode()
+        self._expected: deque[PendingResult] = deque()
+        self._answer = Response()
         self._closed = False
-        raw.notice_handler = self._note_warning
+        raw.notice_handler = self._on_notice
         raw.nonblocking = 1
         raw.enter_pipeline_mode()
 
@@ -105,7 +105,7 @@ class Connection:
         """The transaction status as of the last response."""
         return self._raw.transaction_status
 
-    def looks_alive(self) -> bool:
+    def is_alive(self) -> bool:
         """Return whether the idle connection is still open, normally with one system call."""
         if not self.usable:
             return False
@@ -128,7 +128,7 @@ class Connection:
         return self._raw.server_version
 
     def close(self) -> None:
-        """Close the connection; a waiting task gets :class:`LostError`. Idempotent."""
+        """Close the connection; a waiting task gets :class:`ConnectionLostError`. Idempotent."""
         if not self._closed:
             self._closed = True
             trio.lowlevel.notify_closing(self._descriptor)
@@ -138,55 +138,55 @@ class Connection:
 
     async def exchange(
         self, steps: Sequence[Step], deadline: float, mode: Mode | None = None
-    ) -> Answer:
+    ) -> Response:
         """Send *steps* in one round trip, after switching to *mode*, and read all results.
 
         A server error is returned in :attr:`Response.error`. On a timeout or cancellation, the
         statement is cancelled on the server and its outcome is read.
 
         Raises:
-          OverdueError: *deadline* passed. Nothing was done.
+          DeadlineExceededError: *deadline* passed. Nothing was done.
           trio.Cancelled: the caller was cancelled, and the statement did not succeed.
-          LostError: the connection broke; it is closed.
+          ConnectionLostError: the connection broke; it is closed.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         if deadline <= trio.current_time():
-            raise OverdueError
-        answer = self._answer = Answer()
+            raise DeadlineExceededError
+        answer = self._answer = Response()
         self._send(steps, mode)
         self.busy_since = trio.current_time()
         try:
             with trio.CancelScope(deadline=deadline) as scope:
                 await self._flush()
-                await self._read(answer)
+                await self._read_results(answer)
         except trio.Cancelled:
             with trio.CancelScope(shield=True):
-                await self._interrupt(answer)
+                await self._cancel_statement(answer)
             if answer.error is not None:
                 raise
             # The statement finished, and committed at its sync point, before the cancellation
             # arrived. The next checkpoint raises Cancelled.
         if scope.cancelled_caught:
             with trio.CancelScope(shield=True):
-                await self._interrupt(answer)
+                await self._cancel_statement(answer)
             if answer.error is not None and sqlstate(answer.error) == CANCELLED:
-                raise OverdueError
+                raise DeadlineExceededError
         elif answer.overflow:
             with trio.CancelScope(shield=True):
-                await self._interrupt(answer)
+                await self._cancel_statement(answer)
             # The error was caused by our own cancellation.
             answer.overflow, answer.error = True, None
         self.busy_since = None
         if answer.error is not None:
-            self._look_at_failure(answer)
+            self._handle_server_error(answer)
         return answer
 
-    def _look_at_failure(self, answer: Answer) -> None:
+    def _handle_server_error(self, answer: Response) -> None:
         error = answer.error
         assert error is not None
         if is_fatal(error):
             self.close()
-            raise LostError("the server ended the session")
+            raise ConnectionLostError("the server ended the session")
         if sqlstate(error) in STALE_STATEMENT and self._prepared:
             # Prepare again on next use, under new names. Whatever dropped the statements (DISCARD
             # ALL) also reset the session's mode.
@@ -203,23 +203,23 @@ class Connection:
             for step in steps:
                 self._send_one(step)
                 raw.pipeline_sync()
-                self._expected.append(Expected(-1))
+                self._expected.append(PendingResult(-1))
         except DriverError as error:
             self.close()
-            raise LostError(str(error), sent=False) from error
+            raise ConnectionLostError(str(error), sent=False) from error
 
     def _send_settings(self, mode: Mode) -> None:
-        for sql in mode.differences(self.mode):
-            self._send_one(Step(Bound(sql)))
+        for sql in mode.statements_from(self.mode):
+            self._send_one(Step(BoundStatement(sql)))
             self._expected[-1].setting = True
             # Sync after each setting: it applies only from the next transaction.
             self._raw.pipeline_sync()
-            self._expected.append(Expected(-1))
+            self._expected.append(PendingResult(-1))
         self.mode = mode
 
     def _send_one(self, step: Step) -> None:
         raw, bound = self._raw, step.bound
-        expected = Expected(step.rows, step.first)
+        expected = PendingResult(step.rows, step.first)
         expected.optional = step.optional
         # Optional steps are not prepared: a failed preparation would leave them without a result.
         if (bound.oids or step.rows) and not step.optional:
@@ -227,7 +227,7 @@ class Connection:
             name = self._prepared.get(key)
             if name is None:
                 uses = self._uses.get(key, 0) + 1
-                if uses >= PREPARE_AFTER:
+                if uses >= PREPARE_AFTER_USES:
                     name = self._prepare(key)
                 else:
                     self._uses[key] = uses
@@ -239,29 +239,29 @@ class Connection:
         self._expected.append(expected)
 
     def _prepare(self, key: Key) -> bytes:
-        name = b"n%s_%d" % (self._stem, next(self._names))
-        if len(self._prepared) >= MOST_PREPARED:
+        name = b"n%s_%d" % (self._name_prefix, next(self._names))
+        if len(self._prepared) >= MAX_PREPARED_STATEMENTS:
             # Evict the oldest; reusing it costs one more preparation.
             oldest = next(iter(self._prepared))
             self._raw.send_close_prepared(self._prepared.pop(oldest))
-            self._expected.append(Expected(0))
-        if len(self._uses) >= 4 * MOST_PREPARED:
+            self._expected.append(PendingResult(0))
+        if len(self._uses) >= 4 * MAX_PREPARED_STATEMENTS:
             self._uses.clear()
         self._raw.send_prepare(name, *key)
-        self._expected.append(Expected(0, False, key, name))
+        self._expected.append(PendingResult(0, False, key, name))
         return name
 
     async def _flush(self) -> None:
         try:
             while self._raw.flush():
-                await self._wait_either()
+                await self._wait_for_socket()
                 if self._poll.poll(0):
                     # The server stops reading if its output is not consumed.
                     self._raw.consume_input()
         except (DriverError, trio.ClosedResourceError) as error:
-            self._lose(str(error), error)
+            self._raise_lost(str(error), error)
 
-    async def _wait_either(self) -> None:
+    async def _wait_for_socket(self) -> None:
         """Wait until the socket is readable or writable. Used only when the send buffer is full."""
 
         async def wait(ready: Callable[[int], Awaitable[None]]) -> None:
@@ -280,7 +280,7 @@ class Connection:
             await trio.lowlevel.checkpoint_if_cancelled()
             raise
 
-    async def _read(self, answer: Answer) -> None:
+    async def _read_results(self, answer: Response) -> None:
         """Read all outstanding results. May be cancelled and called again."""
         raw, expected = self._raw, self._expected
         try:
@@ -300,7 +300,7 @@ class Connection:
                 if result is None:
                     # None ends one statement's results. No None follows a sync point.
                     if raw.status == _BAD:
-                        self._lose("the connection is closed")
+                        self._raise_lost("the connection is closed")
                     if head.rows >= 0:
                         expected.popleft()
                     continue
@@ -308,13 +308,15 @@ class Connection:
                 if status == _SYNC:
                     expected.popleft()
                 else:
-                    self._take(head, status, result, answer)
+                    self._process_result(head, status, result, answer)
                     if answer.overflow:
                         return
         except (DriverError, trio.ClosedResourceError, OSError) as error:
-            self._lose(str(error), error)
+            self._raise_lost(str(error), error)
 
-    def _take(self, head: Expected, status: int, result: pq.abc.PGresult, answer: Answer) -> None:
+    def _process_result(
+        self, head: PendingResult, status: int, result: pq.abc.PGresult, answer: Response
+    ) -> None:
         if head.setting:
             if status != _OK:
                 self.mode = None
@@ -350,39 +352,39 @@ class Connection:
                     remedy="use INSERT or SELECT",
                 )
 
-    def _note_warning(self, result: pq.abc.PGresult) -> None:
+    def _on_notice(self, result: pq.abc.PGresult) -> None:
         """Handle a libpq notice: a commit cancelled while awaiting a standby succeeds with a
         warning."""
-        if says_unreplicated(result):
+        if is_unreplicated_warning(result):
             self._answer.unreplicated = True
 
-    def _count_changes(self, result: pq.abc.PGresult, answer: Answer) -> None:
+    def _count_changes(self, result: pq.abc.PGresult, answer: Response) -> None:
         if (result.command_status or b"").startswith(_CHANGES):
             answer.changed += result.command_tuples or 0
 
-    def _lose(self, why: str, cause: BaseException | None = None) -> None:
+    def _raise_lost(self, why: str, cause: BaseException | None = None) -> None:
         self._expected.clear()
         self.close()
-        raise LostError(why) from cause
+        raise ConnectionLostError(why) from cause
 
     # --- Interruption ----------------------------------------------------------------------------
 
-    async def _interrupt(self, answer: Answer) -> None:
-        """Cancel the running statement and read its outcome; raise LostError if that fails."""
-        with trio.move_on_after(CANCEL_GRACE):
+    async def _cancel_statement(self, answer: Response) -> None:
+        """Cancel the running statement and read its outcome; raise ConnectionLostError if that fails."""
+        with trio.move_on_after(CANCEL_TIMEOUT_SECONDS):
             await self._flush()
-            await self._ask_to_cancel()
+            await self._send_cancel_request()
             overflowed, answer.overflow = answer.overflow, False
             while self._expected:
                 # If the statement had already finished, its result is read as usual, up to the row
                 # limit.
-                await self._read(answer)
+                await self._read_results(answer)
                 overflowed, answer.overflow = overflowed or answer.overflow, False
             answer.overflow = overflowed
             return
-        self._lose("timed out waiting for the server to cancel a statement")
+        self._raise_lost("timed out waiting for the server to cancel a statement")
 
-    async def _ask_to_cancel(self) -> None:
+    async def _send_cancel_request(self) -> None:
         """Send a cancel request on a separate connection, and wait until it is processed."""
         if not self._expected:
             return
@@ -395,7 +397,7 @@ class Connection:
                 elif status == pq.PollingStatus.WRITING:
                     await trio.lowlevel.wait_writable(cancel.socket)
                 else:
-                    self._lose("the cancel request failed")
+                    self._raise_lost("the cancel request failed")
             cancel.finish()
         except (DriverError, OSError) as error:
-            self._lose(str(error), error)
+            self._raise_lost(str(error), error)

@@ -17,44 +17,49 @@ from psycopg import pq
 
 from novacron.database.postgresql.connection import Connection
 from novacron.database.postgresql.errors import (
-    NO_NAME,
-    away,
+    INVALID_HOST_NAME,
     map_failed_login,
     map_result,
-    pooled,
-    read_only,
+    pooler_error,
+    read_only_error,
+    unavailable_error,
 )
-from novacron.database.postgresql.exchange import LostError, Mode, OverdueError, Step
-from novacron.database.postgresql.parameters import Bound
-from novacron.database.postgresql.target import Endpoint, Target, conninfo, milliseconds
+from novacron.database.postgresql.exchange import (
+    ConnectionLostError,
+    DeadlineExceededError,
+    Mode,
+    Step,
+)
+from novacron.database.postgresql.parameters import BoundStatement
+from novacron.database.postgresql.target import Endpoint, Target, conninfo, to_timeout_ms
 from novacron.database.postgresql.timeline import TIMELINE, read_timeline
 from novacron.database.store import (
-    DatabaseAwayError,
     DatabaseReadOnlyError,
     DatabaseStaleError,
     DatabaseTlsError,
     DatabaseUnavailableError,
+    DatabaseUnreachableError,
     Row,
     closed_on_error,
 )
 from novacron.errors import DatabaseError, NovaCronError
 
-OLDEST_SERVER = 140000
+MIN_SERVER_VERSION = 140000
 """Since 14, the server reports whether it is a standby at login, which saves a round trip."""
-OLDEST_LIBRARY = 170000
+MIN_LIBPQ_VERSION = 170000
 """Since 17, libpq can cancel without blocking and over TLS."""
 
-SECOND_GRACE = 0.25
+OTHER_PRIMARIES_WAIT_SECONDS = 0.25
 """How long to wait for other servers once one is writable. Only silent or distant ones need it."""
 
 _SSL_REQUEST = struct.pack("!ii", 8, 80877103)
 """https://www.postgresql.org/docs/15/protocol-message-formats.html"""
-_UNTRUSTED = frozenset((2, 18, 19, 20, 21))
+_UNTRUSTED_CA_CODES = frozenset((2, 18, 19, 20, 21))
 """X509_V_ERR_*: issuer not found, self-signed, or no chain to a trusted CA."""
 
 
 async def dial(
-    target: Target, preferred: Endpoint | None = None, *, look: bool = True
+    target: Target, preferred: Endpoint | None = None, *, verify: bool = True
 ) -> Connection:
     """Connect to the PostgreSQL primary, trying *preferred* first.
 
@@ -67,55 +72,55 @@ async def dial(
       DatabaseError: any other failure, from the first server that had one.
       SecretReferenceError: a secret cannot be read.
     """
-    if pq.version() < OLDEST_LIBRARY:
+    if pq.version() < MIN_LIBPQ_VERSION:
         raise DatabaseUnavailableError(
             "the PostgreSQL driver is too old",
-            why=f"libpq is version {pq.version() // 10000}, but {OLDEST_LIBRARY // 10000} is required",
+            why=f"libpq is version {pq.version() // 10000}, but {MIN_LIBPQ_VERSION // 10000} is required",
             remedy="install the version of psycopg[binary] in requirements.lock",
         )
     if preferred is None:
-        return await _dial_any(target, target.endpoints, look)
+        return await _dial_any(target, target.endpoints, verify)
     try:
-        return await dial_one(target, preferred, look=look)
+        return await dial_one(target, preferred, verify=verify)
     except DatabaseError:
         others = [endpoint for endpoint in target.endpoints if endpoint != preferred]
         if not others:
             raise
     # Retry the preferred server too: it may be back, or have the most useful error.
-    return await _dial_any(target, [preferred, *others], look)
+    return await _dial_any(target, [preferred, *others], verify)
 
 
-async def _dial_any(target: Target, endpoints: Sequence[Endpoint], look: bool) -> Connection:
+async def _dial_any(target: Target, endpoints: Sequence[Endpoint], verify: bool) -> Connection:
     """Connect to all *endpoints* concurrently and return the connection to the primary."""
     if len(endpoints) == 1:
-        return await dial_one(target, endpoints[0], look=look)
+        return await dial_one(target, endpoints[0], verify=verify)
     found: dict[Endpoint, Connection] = {}
     failures: dict[Endpoint, NovaCronError] = {}
 
-    async def one(endpoint: Endpoint) -> None:
+    async def try_endpoint(endpoint: Endpoint) -> None:
         try:
-            found[endpoint] = await dial_one(target, endpoint, look=look)
+            found[endpoint] = await dial_one(target, endpoint, verify=verify)
         except NovaCronError as error:
             failures[endpoint] = error
         else:
-            nursery.cancel_scope.deadline = trio.current_time() + SECOND_GRACE
+            nursery.cancel_scope.deadline = trio.current_time() + OTHER_PRIMARIES_WAIT_SECONDS
 
     try:
         async with trio.open_nursery() as nursery:
             for endpoint in endpoints:
-                nursery.start_soon(one, endpoint)
+                nursery.start_soon(try_endpoint, endpoint)
         if len(found) > 1:
-            await _keep_newest(found, target.settings.connect_timeout)
+            await _keep_newest_timeline(found, target.settings.connect_timeout)
     except BaseException:
         for connection in found.values():
             connection.close()
         raise
     if found:
         return next(found[endpoint] for endpoint in endpoints if endpoint in found)
-    raise _choose([failures[endpoint] for endpoint in endpoints], target)
+    raise _most_relevant_error([failures[endpoint] for endpoint in endpoints], target)
 
 
-async def _keep_newest(found: dict[Endpoint, Connection], seconds: float) -> None:
+async def _keep_newest_timeline(found: dict[Endpoint, Connection], seconds: float) -> None:
     for endpoint, connection in list(found.items()):
         if connection.timeline is None:
             try:
@@ -131,22 +136,24 @@ async def _keep_newest(found: dict[Endpoint, Connection], seconds: float) -> Non
             found.pop(endpoint).close()
 
 
-def _choose(failures: list[NovaCronError], target: Target) -> NovaCronError:
+def _most_relevant_error(failures: list[NovaCronError], target: Target) -> NovaCronError:
     # In order: a superseded primary, a specific server error, a standby, a server that is down.
-    less = (DatabaseAwayError, DatabaseReadOnlyError)
+    less = (DatabaseUnreachableError, DatabaseReadOnlyError)
     for kinds, wanted in ((DatabaseStaleError, True), (less, False), (DatabaseReadOnlyError, True)):
         for failure in failures:
             if isinstance(failure, kinds) is wanted:
-                return _beside_others(failure, failures)
-    if all(isinstance(each, DatabaseAwayError) for each in failures):
-        return away(target.addresses, "; ".join(each.why for each in failures))
+                return _add_unreachable_errors(failure, failures)
+    if all(isinstance(each, DatabaseUnreachableError) for each in failures):
+        return unavailable_error(target.addresses, "; ".join(each.why for each in failures))
     return failures[0]
 
 
-def _beside_others(failure: NovaCronError, failures: list[NovaCronError]) -> NovaCronError:
+def _add_unreachable_errors(failure: NovaCronError, failures: list[NovaCronError]) -> NovaCronError:
     """Add the unreachable servers to a standby's error, since its primary may only be restarting."""
     others = "; ".join(
-        f"{each.what}: {each.why}" for each in failures if isinstance(each, DatabaseAwayError)
+        f"{each.what}: {each.why}"
+        for each in failures
+        if isinstance(each, DatabaseUnreachableError)
     )
     if not others or not isinstance(failure, DatabaseReadOnlyError):
         return failure
@@ -155,10 +162,10 @@ def _beside_others(failure: NovaCronError, failures: list[NovaCronError]) -> Nov
     )
 
 
-async def dial_one(target: Target, endpoint: Endpoint, *, look: bool = True) -> Connection:
+async def dial_one(target: Target, endpoint: Endpoint, *, verify: bool = True) -> Connection:
     """Connect to one PostgreSQL server. Verifies and raises like :func:`dial`."""
-    connection = await _dial_one(target, endpoint)
-    if look:
+    connection = await _try_addresses(target, endpoint)
+    if verify:
         with closed_on_error(connection):
             await identify(connection, target.settings.connect_timeout)
             target.timelines.check(connection.timeline, connection.where)
@@ -172,33 +179,33 @@ async def identify(connection: Connection, seconds: float, *more: str) -> Callab
     of them, or raises its error.
 
     Raises:
-      DatabaseAwayError: the connection was lost, or *seconds* passed.
+      DatabaseUnreachableError: the connection was lost, or *seconds* passed.
       DatabaseUnavailableError: a setting did not arrive.
     """
     where = connection.where
     queries = [TIMELINE, settings_query(connection.pinned), *more]
-    steps = [Step(Bound(sql.encode()), 1, first=True, optional=True) for sql in queries]
+    steps = [Step(BoundStatement(sql.encode()), 1, first=True, optional=True) for sql in queries]
     deadline = trio.current_time() + seconds
     try:
         answer = await connection.exchange(steps, deadline)
         # An interrupted optional step does not raise by itself.
         await trio.lowlevel.checkpoint_if_cancelled()
         if answer.refused and trio.current_time() >= deadline:
-            raise OverdueError
-    except OverdueError:
-        raise away(where, f"timed out after {seconds:g} s") from None
-    except LostError as error:
-        raise away(where, error.why) from error
+            raise DeadlineExceededError
+    except DeadlineExceededError:
+        raise unavailable_error(where, f"timed out after {seconds:g} s") from None
+    except ConnectionLostError as error:
+        raise unavailable_error(where, error.why) from error
 
-    def row(sql: str) -> Row:
+    def get_row(sql: str) -> Row:
         index = queries.index(sql)
         if index in answer.refused:
             raise map_result(answer.refused[index], where, reading=True, within=seconds)
         return answer.rows[index]
 
-    check_settings(connection.pinned, row, where)
+    check_settings(connection.pinned, get_row, where)
     connection.timeline = read_timeline(answer.rows[0])
-    return row
+    return get_row
 
 
 def settings_query(pinned: Mapping[str, str]) -> str:
@@ -210,43 +217,45 @@ def check_settings(pinned: Mapping[str, str], row: Callable[[str], Row], where: 
     be queried: PgBouncer passes on exactly the ones that the server reports itself."""
     for (name, wanted), value in zip(pinned.items(), row(settings_query(pinned)), strict=True):
         if value != wanted:
-            raise pooled(
+            raise pooler_error(
                 where,
                 f"the connection's startup settings were dropped: {name} is {value}, not {wanted}",
             )
 
 
-async def _dial_one(target: Target, endpoint: Endpoint) -> Connection:
+async def _try_addresses(target: Target, endpoint: Endpoint) -> Connection:
     timeout = target.settings.connect_timeout
-    failure: DatabaseError = away(endpoint.address, f"timed out after {timeout:g} s")
+    failure: DatabaseError = unavailable_error(endpoint.address, f"timed out after {timeout:g} s")
     with trio.move_on_after(timeout) as whole:
-        addresses = await _addresses(endpoint)
+        addresses = await _resolve_endpoint(endpoint)
         for left, address in zip(range(len(addresses), 0, -1), addresses, strict=True):
             try:
                 # Split the time, so that a silent address does not starve the others.
                 with trio.move_on_after((whole.deadline - trio.current_time()) / left):
-                    return await _open(target, endpoint, address)
-            except (DatabaseAwayError, DatabaseReadOnlyError) as error:
+                    return await _connect(target, endpoint, address)
+            except (DatabaseUnreachableError, DatabaseReadOnlyError) as error:
                 # A name may resolve to several servers; a standby's error is the more useful.
                 if not isinstance(failure, DatabaseReadOnlyError):
                     failure = error
     raise failure
 
 
-async def _addresses(endpoint: Endpoint) -> list[str | None]:
+async def _resolve_endpoint(endpoint: Endpoint) -> list[str | None]:
     if endpoint.is_socket:
         return [None]
     try:
         found = await trio.socket.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise away(endpoint.address, f"cannot resolve the host name: {error.strerror}") from error
+        raise unavailable_error(
+            endpoint.address, f"cannot resolve the host name: {error.strerror}"
+        ) from error
     except UnicodeError as error:
         # An invalid host name, such as one with two dots in a row.
-        raise away(endpoint.address, NO_NAME) from error
+        raise unavailable_error(endpoint.address, INVALID_HOST_NAME) from error
     return [str(entry[4][0]) for entry in found]
 
 
-async def _open(target: Target, endpoint: Endpoint, address: str | None) -> Connection:
+async def _connect(target: Target, endpoint: Endpoint, address: str | None) -> Connection:
     if target.has_secrets:
         parameters = await trio.to_thread.run_sync(target.parameters, endpoint, address)
     else:
@@ -260,7 +269,7 @@ async def _open(target: Target, endpoint: Endpoint, address: str | None) -> Conn
                 # Check before reading the socket: a missing Unix socket or an unroutable address
                 # fails immediately and has none.
                 if raw.status == pq.ConnStatus.BAD or status == pq.PollingStatus.FAILED:
-                    raise await _explain(target, endpoint, address, raw)
+                    raise await _connect_error(target, endpoint, address, raw)
                 descriptor = raw.socket
                 if status == pq.PollingStatus.READING:
                     await trio.lowlevel.wait_readable(descriptor)
@@ -268,9 +277,9 @@ async def _open(target: Target, endpoint: Endpoint, address: str | None) -> Conn
                     await trio.lowlevel.wait_writable(descriptor)
                 status = pq.PollingStatus(raw.connect_poll())
         except (DriverError, OSError) as error:
-            raise away(endpoint.address, str(error)) from error
+            raise unavailable_error(endpoint.address, str(error)) from error
         connection = Connection(raw, endpoint, target.pinned)
-        connection.mode = Mode(True, milliseconds(target.query_timeout))
+        connection.mode = Mode(True, to_timeout_ms(target.query_timeout))
     except BaseException:
         if descriptor >= 0:
             trio.lowlevel.notify_closing(descriptor)
@@ -283,16 +292,16 @@ async def _open(target: Target, endpoint: Endpoint, address: str | None) -> Conn
 
 def _check_server(connection: Connection, target: Target) -> None:
     where = connection.where
-    if connection.version < OLDEST_SERVER:
+    if connection.version < MIN_SERVER_VERSION:
         raise DatabaseUnavailableError(
             f"PostgreSQL at {where} is too old",
-            why=f"the server is version {connection.version // 10000}, but {OLDEST_SERVER // 10000} is required",
+            why=f"the server is version {connection.version // 10000}, but {MIN_SERVER_VERSION // 10000} is required",
             remedy="upgrade the server",
             key="database.postgresql.hosts",
         )
     check_primary(connection.parameter, where, target)
     if connection.parameter("default_transaction_read_only") == "on":
-        raise read_only(where, "default_transaction_read_only is on")
+        raise read_only_error(where, "default_transaction_read_only is on")
 
 
 def check_primary(parameter: Callable[[str], str | None], where: str, target: Target) -> None:
@@ -306,10 +315,10 @@ def check_primary(parameter: Callable[[str], str | None], where: str, target: Ta
             key="database.postgresql.name",
         )
     if parameter("in_hot_standby") == "on":
-        raise read_only(where, "the server is a standby")
+        raise read_only_error(where, "the server is a standby")
 
 
-async def _explain(
+async def _connect_error(
     target: Target, endpoint: Endpoint, address: str | None, raw: pq.abc.PGconn
 ) -> DatabaseError:
     """Return the error for a failed connection attempt. libpq reports every certificate problem as
@@ -345,16 +354,16 @@ async def _diagnose_tls(target: Target, endpoint: Endpoint, address: str) -> str
     except (OSError, trio.BrokenResourceError) as error:
         cause = error if isinstance(error, ssl.SSLError) else error.__cause__
         if isinstance(cause, ssl.SSLCertVerificationError):
-            return _certificate_fault(cause, endpoint)
+            return _describe_certificate_error(cause, endpoint)
     return ""
 
 
-def _certificate_fault(error: ssl.SSLCertVerificationError, endpoint: Endpoint) -> str:
+def _describe_certificate_error(error: ssl.SSLCertVerificationError, endpoint: Endpoint) -> str:
     if error.verify_code == 10:
         return "the server's certificate has expired"
     if error.verify_code == 9:
         return "the server's certificate is not yet valid; check the clocks of both hosts"
-    if error.verify_code in _UNTRUSTED:
+    if error.verify_code in _UNTRUSTED_CA_CODES:
         return "the server's certificate was not issued by a trusted CA"
     if error.verify_code in (62, 64):
         return f"the server's certificate does not match {endpoint.host}"

@@ -19,10 +19,10 @@ from novacron.component import HEALTHY, Health, HealthDepth, HealthState
 from novacron.database.engine import HEARTBEAT, Dependencies, Engine
 from novacron.database.postgresql.connection import Connection
 from novacron.database.postgresql.dial import dial, identify
-from novacron.database.postgresql.errors import away
+from novacron.database.postgresql.errors import unavailable_error
 from novacron.database.postgresql.schema import BOOT_QUERIES, check_authority, is_ready
 from novacron.database.postgresql.store import PostgresqlStore
-from novacron.database.postgresql.supervisor import pauses_between_attempts
+from novacron.database.postgresql.supervisor import reconnect_delays
 from novacron.database.postgresql.target import Endpoint, Target
 from novacron.database.postgresql.timeline import TimelineGuard
 from novacron.database.schema import revisions
@@ -31,14 +31,16 @@ from novacron.errors import DatabaseError
 
 logger = logging.getLogger("novacron.database")
 
-FIRST_ATTEMPT = 5.0
+BOOT_CONNECT_TIMEOUT_SECONDS = 5.0
 """After this the boot continues without the server. A migration does not count towards it."""
-SAY_EVERY = 30.0
+REPORT_INTERVAL_SECONDS = 30.0
 
-LOCK_TIMEOUT = 30.0
+LOCK_TIMEOUT_SECONDS = 30.0
 """How long a boot's migration waits for a table lock; other nodes' statements queue behind it."""
 
-_BEAT = f"{HEARTBEAT} RETURNING boot_id, (SELECT authority FROM cluster_identity WHERE slot = 1)"
+_HEARTBEAT_SQL = (
+    f"{HEARTBEAT} RETURNING boot_id, (SELECT authority FROM cluster_identity WHERE slot = 1)"
+)
 
 
 class PostgresqlEngine(Engine[PostgresqlStore]):
@@ -58,7 +60,7 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
         self._authorities = self._dependencies.security.certificates.cluster_hashes()
         store = self._store = PostgresqlStore(target)
         try:
-            store.pool.adopt(await self._open_connection(target, FIRST_ATTEMPT))
+            store.pool.adopt(await self._open_connection(target, BOOT_CONNECT_TIMEOUT_SECONDS))
         except DatabaseError as error:
             if not error.retryable:
                 raise
@@ -73,7 +75,7 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
         """Reconnect until the server is back; raise DatabaseError if its database is unusable."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._report_outage, store)
-            for pause in pauses_between_attempts():
+            for pause in reconnect_delays():
                 await trio.sleep(pause)
                 try:
                     connection = await self._open_connection(store.target)
@@ -89,19 +91,21 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
 
     async def _report_outage(self, store: PostgresqlStore) -> None:
         while store.pool.outage is not None:
-            self._report(f"waiting: {store.pool.outage.describe()}", SAY_EVERY)
-            await trio.sleep(SAY_EVERY)
+            self._report_progress(
+                f"waiting: {store.pool.outage.describe()}", REPORT_INTERVAL_SECONDS
+            )
+            await trio.sleep(REPORT_INTERVAL_SECONDS)
 
     async def _open_connection(self, target: Target, within: float = math.inf) -> Connection:
         """Connect *within* seconds, verify the database's cluster, and migrate it if needed."""
         with trio.move_on_after(within) as scope:
-            with closed_on_error(await dial(target, look=False)) as connection:
+            with closed_on_error(await dial(target, verify=False)) as connection:
                 if await self._is_ready(connection):
                     return connection
         if scope.cancelled_caught:
-            raise away(target.addresses, f"timed out after {within:g} s")
+            raise unavailable_error(target.addresses, f"timed out after {within:g} s")
         with closed_on_error(connection):
-            self._report("preparing to migrate the database")
+            self._report_progress("preparing to migrate the database")
             before = await trio.to_thread.run_sync(self._migrate, target, connection.endpoint)
             if not await self._is_ready(connection):
                 raise DatabaseCorruptError(
@@ -128,13 +132,13 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
 
         with Session(target, endpoint, target.settings.connect_timeout) as session:
             return migrate_database(
-                session, self._authorities, self._report_from_thread, LOCK_TIMEOUT
+                session, self._authorities, self._report_from_thread, LOCK_TIMEOUT_SECONDS
             )
 
     def _report_from_thread(self, message: str) -> None:
         # This also ends a wait for another node if the boot is cancelled.
         trio.from_thread.check_cancelled()
-        trio.from_thread.run_sync(self._report, message)
+        trio.from_thread.run_sync(self._report_progress, message)
 
     # --- Serving ---------------------------------------------------------------------------------
 
@@ -149,7 +153,7 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
         seconds = depth.deadline * 0.8
         started = time.perf_counter()
         try:
-            await self._beat(store, seconds)
+            await self._write_heartbeat(store, seconds)
             if depth is HealthDepth.FULL:
                 findings = await store.check(within=seconds)
                 if findings:
@@ -173,10 +177,10 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
             {"seconds": elapsed, "server": store.pool.server},
         )
 
-    async def _beat(self, store: PostgresqlStore, seconds: float) -> None:
+    async def _write_heartbeat(self, store: PostgresqlStore, seconds: float) -> None:
         """Write and read back a heartbeat, and verify the database's cluster, in one round trip."""
-        beat = self._heartbeat()
-        row = await store.execute_for_row(_BEAT, beat, within=seconds)
+        beat = self._heartbeat_parameters()
+        row = await store.execute_for_row(_HEARTBEAT_SQL, beat, within=seconds)
         if row is None or row[0] != beat["boot_id"]:
             raise DatabaseCorruptError(
                 f"the database at {store.pool.server} does not store writes correctly",

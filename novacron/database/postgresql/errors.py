@@ -9,7 +9,6 @@ from __future__ import annotations
 from psycopg import pq
 
 from novacron.database.store import (
-    DatabaseAwayError,
     DatabaseConflictError,
     DatabaseConnectionsError,
     DatabaseCorruptError,
@@ -22,7 +21,8 @@ from novacron.database.store import (
     DatabaseTlsError,
     DatabaseTransientError,
     DatabaseUnavailableError,
-    bad_statement,
+    DatabaseUnreachableError,
+    bad_statement_error,
 )
 from novacron.errors import DatabaseError
 
@@ -36,13 +36,13 @@ WARNING = "01000"
 
 _CONFLICTS = frozenset(("23505", "23503", "23P01", "23001"))
 """Unique, foreign key, exclusion, restrict. The rest of class 23 concerns the value itself."""
-_ENDING = frozenset(("57P01", "57P02", "57P03", "57P05"))
+_SESSION_ENDED = frozenset(("57P01", "57P02", "57P03", "57P05"))
 """Shutdown, crash, starting up or in recovery, idle for too long."""
-_QUOTED = ("22", "P0", "XX", "HV", "39", "38")
+_CLASSES_WITH_DATA = ("22", "P0", "XX", "HV", "39", "38")
 """Classes whose primary text may hold data: conversions, RAISE, extensions."""
 
 
-class RepeatableError(DatabaseTransientError):
+class RetryableError(DatabaseTransientError):
     """A statement failed without effect and can be retried: a transaction conflict, a schema
     change, or a connection lost before the commit was sent."""
 
@@ -58,7 +58,7 @@ def is_fatal(result: pq.abc.PGresult) -> bool:
     return severity in (b"FATAL", b"PANIC") or not sqlstate(result)
 
 
-def says_unreplicated(result: pq.abc.PGresult) -> bool:
+def is_unreplicated_warning(result: pq.abc.PGresult) -> bool:
     """Return whether a notice may mean that a commit was not confirmed by the standby.
 
     ``SyncRepWaitForLSN`` has no specific code and its text is localised. A node's statements cause
@@ -68,16 +68,16 @@ def says_unreplicated(result: pq.abc.PGresult) -> bool:
     return severity == b"WARNING" and sqlstate(result) == WARNING
 
 
-def schema_changed() -> RepeatableError:
-    return RepeatableError(
+def schema_changed() -> RetryableError:
+    return RetryableError(
         "the schema changed while a statement ran",
         why="the statement's tables changed after it was prepared",
         remedy="retry the statement",
     )
 
 
-def lost(where: str, why: str = "") -> RepeatableError:
-    return RepeatableError(
+def connection_lost_error(where: str, why: str = "") -> RetryableError:
+    return RetryableError(
         f"the connection to PostgreSQL at {where} was lost",
         why=why or "the server or the network failed",
         remedy="retry any uncommitted changes",
@@ -92,7 +92,7 @@ def outcome_unknown(where: str, why: str = "") -> DatabaseOutcomeUnknownError:
     )
 
 
-def unreplicated(where: str) -> DatabaseOutcomeUnknownError:
+def unreplicated_error(where: str) -> DatabaseOutcomeUnknownError:
     return DatabaseOutcomeUnknownError(
         f"a commit to PostgreSQL at {where} was not replicated to its standby",
         why="no synchronous standby confirmed the change in time (synchronous_standby_names)",
@@ -100,8 +100,8 @@ def unreplicated(where: str) -> DatabaseOutcomeUnknownError:
     )
 
 
-def away(where: str, why: str) -> DatabaseAwayError:
-    return DatabaseAwayError(
+def unavailable_error(where: str, why: str) -> DatabaseUnreachableError:
+    return DatabaseUnreachableError(
         f"PostgreSQL at {where} is unavailable",
         why=why,
         remedy="check the server and the network; this node keeps retrying and needs no restart",
@@ -109,7 +109,7 @@ def away(where: str, why: str) -> DatabaseAwayError:
     )
 
 
-def read_only(where: str, why: str) -> DatabaseReadOnlyError:
+def read_only_error(where: str, why: str) -> DatabaseReadOnlyError:
     return DatabaseReadOnlyError(
         f"PostgreSQL at {where} is read-only",
         why=why,
@@ -118,7 +118,7 @@ def read_only(where: str, why: str) -> DatabaseReadOnlyError:
     )
 
 
-def too_many(where: str, why: str) -> DatabaseConnectionsError:
+def too_many_connections(where: str, why: str) -> DatabaseConnectionsError:
     return DatabaseConnectionsError(
         f"PostgreSQL at {where} has too many connections",
         why=why,
@@ -127,7 +127,7 @@ def too_many(where: str, why: str) -> DatabaseConnectionsError:
     )
 
 
-def pooled(where: str, why: str) -> DatabaseUnavailableError:
+def pooler_error(where: str, why: str) -> DatabaseUnavailableError:
     return DatabaseUnavailableError(
         f"{where} is a connection pooler, not a PostgreSQL server",
         why=why,
@@ -136,7 +136,7 @@ def pooled(where: str, why: str) -> DatabaseUnavailableError:
     )
 
 
-def timed_out(seconds: float) -> DatabaseLimitError:
+def statement_timeout_error(seconds: float) -> DatabaseLimitError:
     return DatabaseLimitError(
         "a database statement timed out",
         why=f"interrupted after {seconds:g} s",
@@ -153,20 +153,20 @@ def map_result(
     *reading* says whether the statement was read-only; *within* is its timeout in seconds.
     """
     code = sqlstate(result)
-    why = _why(result, code)
+    why = _error_reason(result, code)
     kind = code[:2]
     if code in (SERIALIZATION_FAILURE, DEADLOCK):
-        return RepeatableError(
+        return RetryableError(
             "the transaction conflicts with another one", why=why, remedy="retry the transaction"
         )
-    if code in _ENDING or kind == "08" or is_fatal(result):
-        return lost(where, why)
+    if code in _SESSION_ENDED or kind == "08" or is_fatal(result):
+        return connection_lost_error(where, why)
     if code == READ_ONLY:
         if reading:
             return DatabaseInvalidError(
                 "a read-only query attempted a write", why=why, remedy=_DEFECT
             )
-        return read_only(where, why)
+        return read_only_error(where, why)
     if code == CANCELLED:
         if "user request" in why:
             # Another session cancelled it: this node's own cancellations never get here.
@@ -175,7 +175,7 @@ def map_result(
                 why=why,
                 remedy="retry, and check on the server who called pg_cancel_backend",
             )
-        return timed_out(within)
+        return statement_timeout_error(within)
     if kind == "23":
         error = DatabaseConflictError if code in _CONFLICTS else DatabaseInvalidError
         return error("the database refused a change", why=why)
@@ -187,7 +187,7 @@ def map_result(
 def _map_condition(code: str, why: str, where: str) -> DatabaseError:
     kind = code[:2]
     if code == TOO_MANY_CONNECTIONS:
-        return too_many(where, why)
+        return too_many_connections(where, why)
     if code == "53200":
         return DatabaseLimitError(
             "PostgreSQL ran out of memory for a statement",
@@ -233,7 +233,7 @@ def _map_condition(code: str, why: str, where: str) -> DatabaseError:
         )
     if kind == "54":
         return DatabaseLimitError("a value or a result is too large for the database", why=why)
-    return bad_statement(why)
+    return bad_statement_error(why)
 
 
 def map_failed_login(text: str, where: str, *, user: str, used_password: bool) -> DatabaseError:
@@ -242,18 +242,18 @@ def map_failed_login(text: str, where: str, *, user: str, used_password: bool) -
     There is no SQLSTATE here. An unrecognised or localised text counts as unavailable, and is
     retried.
     """
-    why = first_line(text)
+    why = trim_libpq_message(text)
     lower = why.lower()
     if (
         "too many clients" in lower
         or "connection slots" in lower
         or "too many connections" in lower
     ):
-        return too_many(where, why)
-    if any(sign in lower for sign in _STARTING):
-        return away(where, why)
+        return too_many_connections(where, why)
+    if any(sign in lower for sign in _NOT_READY_PHRASES):
+        return unavailable_error(where, why)
     if "unsupported startup parameter" in lower:
-        return pooled(where, why)
+        return pooler_error(where, why)
     missing = "does not exist" in lower
     if missing and lower.startswith("database"):
         return DatabaseUnavailableError(
@@ -267,9 +267,11 @@ def map_failed_login(text: str, where: str, *, user: str, used_password: bool) -
             return DatabaseTlsError(
                 what.format(where=where), why=why, remedy=remedy, key=f"database.postgresql.{key}"
             )
-    broke = any(sign in lower for sign in _BROKE)
+    broke = any(sign in lower for sign in _DISCONNECT_PHRASES)
     no_role = missing and lower.startswith("role")
-    if not broke and (used_password or no_role or any(sign in lower for sign in _REFUSED)):
+    if not broke and (
+        used_password or no_role or any(sign in lower for sign in _LOGIN_REFUSED_PHRASES)
+    ):
         return DatabaseCredentialsError(
             f"PostgreSQL at {where} rejected the login of {user}",
             why=why,
@@ -278,19 +280,19 @@ def map_failed_login(text: str, where: str, *, user: str, used_password: bool) -
             if "password" not in lower
             else "database.postgresql.password",
         )
-    if not broke and any(sign in lower for sign in _TLS):
+    if not broke and any(sign in lower for sign in _TLS_PHRASES):
         return DatabaseTlsError(
             f"cannot establish TLS with PostgreSQL at {where}",
             why=why,
             remedy="give the server a certificate for its name, issued by a CA in database.postgresql.ca_certificate",
             key="database.postgresql.tls",
         )
-    return away(where, why)
+    return unavailable_error(where, why)
 
 
-NO_NAME = "invalid host name"
+INVALID_HOST_NAME = "invalid host name"
 
-_STARTING = (
+_NOT_READY_PHRASES = (
     "starting up",
     "shutting down",
     "in recovery mode",
@@ -298,7 +300,7 @@ _STARTING = (
     "not accepting connections",
     "recovery state",
 )
-_REFUSED = (
+_LOGIN_REFUSED_PHRASES = (
     "password authentication failed",
     "no password supplied",
     "pg_hba.conf",
@@ -307,7 +309,7 @@ _REFUSED = (
     "permission denied for database",
     "peer authentication",
 )
-_BROKE = (
+_DISCONNECT_PHRASES = (
     "closed the connection",
     "could not receive",
     "could not send",
@@ -316,17 +318,22 @@ _BROKE = (
     # The TLS library's message for a connection that ended during the handshake.
     "unexpected eof",
 )
-_OURS = "this node's certificate for PostgreSQL cannot be used"
-_REFUSED_OURS = "PostgreSQL at {where} does not accept this node's certificate"
+_BAD_CLIENT_CERT = "this node's certificate for PostgreSQL cannot be used"
+_REJECTED_CERT = "PostgreSQL at {where} does not accept this node's certificate"
 _RENEW = "renew the certificate with a CA in the server's ssl_ca_file"
 _CERTIFICATES = (
     (
         ("could not load private key",),
-        _OURS,
+        _BAD_CLIENT_CERT,
         "provide the certificate's private key in PEM format, without a passphrase",
         "private_key",
     ),
-    (("could not read certificate file",), _OURS, "provide the certificate as PEM", "certificate"),
+    (
+        ("could not read certificate file",),
+        _BAD_CLIENT_CERT,
+        "provide the certificate as PEM",
+        "certificate",
+    ),
     (
         ("could not read root certificate",),
         "the CA certificate for PostgreSQL cannot be used",
@@ -340,15 +347,15 @@ _CERTIFICATES = (
         "certificate",
     ),
     # A TLS alert is the server's rejection of our certificate.
-    (("alert", "certificate"), _REFUSED_OURS, _RENEW, "certificate"),
-    (("alert", "unknown ca"), _REFUSED_OURS, _RENEW, "certificate"),
+    (("alert", "certificate"), _REJECTED_CERT, _RENEW, "certificate"),
+    (("alert", "unknown ca"), _REJECTED_CERT, _RENEW, "certificate"),
 )
 """Words in libpq's text, then message, remedy and key. The first matching row wins."""
-_TLS = ("certificate", "does not support ssl", "ssl error", "tls", "server name")
+_TLS_PHRASES = ("certificate", "does not support ssl", "ssl error", "tls", "server name")
 _DEFECT = "this is a defect in NovaCron; report it with this message"
 
 
-def first_line(text: str) -> str:
+def trim_libpq_message(text: str) -> str:
     """Reduce a libpq error message to its cause, without the host and port prefix."""
     # libpq's hint repeats our own remedy.
     line = " ".join(text.split()).partition(" Is the server running")[0]
@@ -358,10 +365,10 @@ def first_line(text: str) -> str:
     return line.strip()[:300]
 
 
-def _why(result: pq.abc.PGresult, code: str) -> str:
+def _error_reason(result: pq.abc.PGresult, code: str) -> str:
     if not code:
-        return first_line(result.get_error_message())
-    if code.startswith(_QUOTED) and code not in ("XX001", "XX002"):
+        return trim_libpq_message(result.get_error_message())
+    if code.startswith(_CLASSES_WITH_DATA) and code not in ("XX001", "XX002"):
         return f"PostgreSQL returned SQLSTATE {code}"
     text = result.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or b""
     return f"PostgreSQL reported “{text.decode('utf-8', 'replace')}” ({code})"

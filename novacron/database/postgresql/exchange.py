@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from psycopg import pq
 
-from novacron.database.postgresql.parameters import Bound
+from novacron.database.postgresql.parameters import BoundStatement
 from novacron.database.store import Row
 from novacron.record import Record
 
@@ -12,7 +12,7 @@ Key = tuple[bytes, tuple[int, ...]]
 """Identifies a prepared statement: its text and the types of its parameters."""
 
 
-class LostError(Exception):
+class ConnectionLostError(Exception):
     """The connection was lost during an exchange."""
 
     def __init__(self, why: str, *, sent: bool = True) -> None:
@@ -22,7 +22,7 @@ class LostError(Exception):
         """Whether any of the statements may have reached the server."""
 
 
-class OverdueError(Exception):
+class DeadlineExceededError(Exception):
     """The deadline passed, and the statement was cancelled without effect."""
 
 
@@ -30,15 +30,15 @@ class Mode(Record):
     """Settings of a session, sent with the first statement that needs them."""
 
     writing: bool
-    statement_timeout: int
+    statement_timeout_ms: int
 
-    def differences(self, present: Mode | None) -> list[bytes]:
+    def statements_from(self, present: Mode | None) -> list[bytes]:
         """Return the SET statements that switch a session from *present* to this mode."""
         found = []
         if present is None or present.writing != self.writing:
             found.append(_WRITING if self.writing else _READING)
-        if present is None or present.statement_timeout != self.statement_timeout:
-            found.append(b"SET statement_timeout = %d" % self.statement_timeout)
+        if present is None or present.statement_timeout_ms != self.statement_timeout_ms:
+            found.append(b"SET statement_timeout = %d" % self.statement_timeout_ms)
         return found
 
 
@@ -53,7 +53,7 @@ class Step:
     __slots__ = ("bound", "first", "optional", "rows")
 
     def __init__(
-        self, bound: Bound, rows: int = 0, *, first: bool = False, optional: bool = False
+        self, bound: BoundStatement, rows: int = 0, *, first: bool = False, optional: bool = False
     ) -> None:
         self.bound = bound
         self.rows = rows
@@ -64,7 +64,7 @@ class Step:
         """Whether the statement may fail, which then yields an empty row."""
 
 
-class Answer:
+class Response:
     """The outcome of the statements of one exchange."""
 
     __slots__ = ("changed", "error", "overflow", "refused", "rows", "stale", "unreplicated")
@@ -84,7 +84,7 @@ class Answer:
         """Whether the commit was not confirmed by the synchronous standby."""
 
 
-class Expected:
+class PendingResult:
     """A result that has not been read from the pipeline yet."""
 
     __slots__ = ("first", "kept", "key", "name", "optional", "rows", "setting", "started")

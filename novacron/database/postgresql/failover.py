@@ -14,45 +14,45 @@ from novacron.database.postgresql.connection import Connection
 from novacron.database.postgresql.dial import dial_one
 from novacron.database.postgresql.pool import Pool
 from novacron.database.postgresql.target import Endpoint
-from novacron.database.postgresql.timeline import Timeline, beside
+from novacron.database.postgresql.timeline import Timeline, split_brain_error
 from novacron.database.store import DatabaseStaleError
 from novacron.errors import NovaCronError
 
 logger = logging.getLogger("novacron.database")
 
-LOOK_EVERY = 10.0
+POLL_INTERVAL_SECONDS = 10.0
 """Each poll is a login; a thousand nodes cause a hundred per second, about half a core.
 
 A node may write to a superseded primary for this long. With synchronous replication, those writes
 are not acknowledged and trigger an immediate poll.
 """
-LOOK_PAUSE = 1.0
+MIN_POLL_INTERVAL_SECONDS = 1.0
 
 
 class FailoverMonitor:
     def __init__(self, pool: Pool) -> None:
         self._pool = pool
         self._target = pool.target
-        self._doubt = trio.Event()
+        self._poll_requested = trio.Event()
         self.rival: DatabaseStaleError | None = None
         """The error for a second writable server, as of the last poll."""
 
-    def hurry(self) -> None:
+    def request_poll(self) -> None:
         """Poll the other servers soon, because the primary may have been superseded."""
-        self._doubt.set()
+        self._poll_requested.set()
 
     async def watch(self) -> None:
         """Poll the other servers periodically until cancelled."""
         while True:
-            await trio.sleep(LOOK_PAUSE)
-            with trio.move_on_after(LOOK_EVERY * random.uniform(0.75, 1.25)):
-                await self._doubt.wait()
-            self._doubt = trio.Event()
+            await trio.sleep(MIN_POLL_INTERVAL_SECONDS)
+            with trio.move_on_after(POLL_INTERVAL_SECONDS * random.uniform(0.75, 1.25)):
+                await self._poll_requested.wait()
+            self._poll_requested = trio.Event()
             present = self._pool.in_use()
             if present is not None:
-                await self._look(present)
+                await self._poll_servers(present)
 
-    async def _look(self, present: Endpoint) -> None:
+    async def _poll_servers(self, present: Endpoint) -> None:
         rival: DatabaseStaleError | None = None
         for endpoint in self._target.endpoints:
             used = self._target.timelines.newest
@@ -67,17 +67,17 @@ class FailoverMonitor:
                 continue
             found = connection.timeline
             if found is not None and used.is_older(found) and self._pool.in_use() is not None:
-                self._move(connection, present)
+                self._switch_primary(connection, present)
                 rival = None
                 break
             connection.close()
-            if found is not None and await self._is_beside(found, present):
-                rival = beside(connection.where, found)
+            if found is not None and await self._is_second_primary(found, present):
+                rival = split_brain_error(connection.where, found)
         if rival is not None and self.rival is None:
             logger.warning("a second PostgreSQL server is writable", extra={"why": str(rival)})
         self.rival = rival
 
-    async def _is_beside(self, found: Timeline, present: Endpoint) -> bool:
+    async def _is_second_primary(self, found: Timeline, present: Endpoint) -> bool:
         """Return whether *found* is a second primary rather than an alias of the one in use. The
         server in use is queried again, since it may have restarted."""
         try:
@@ -85,9 +85,9 @@ class FailoverMonitor:
         except NovaCronError:
             return False
         connection.close()
-        return connection.timeline is not None and connection.timeline.is_beside(found)
+        return connection.timeline is not None and connection.timeline.is_rival(found)
 
-    def _move(self, connection: Connection, present: Endpoint) -> None:
+    def _switch_primary(self, connection: Connection, present: Endpoint) -> None:
         logger.warning(
             "switching to a newly promoted PostgreSQL server",
             extra={"server": connection.where, "was": present.address},

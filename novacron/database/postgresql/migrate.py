@@ -10,13 +10,13 @@ from collections.abc import Callable
 
 from novacron.database.postgresql.schema import check_authority, read_authority, read_revision
 from novacron.database.postgresql.session import Session
-from novacron.database.schema import revisions, seal
+from novacron.database.schema import owner_checksum, revisions
 from novacron.database.store import DatabaseLimitError
 
 LOCK_KEY = int.from_bytes(b"NOVACRON", "big")
 """The migration's advisory lock, 5642823696420851534. Take it to change the schema by hand."""
 
-LOOK_SECONDS = 0.25
+LOCK_POLL_SECONDS = 0.25
 """The lock is polled because a wait in the server could be neither cancelled nor reported."""
 
 
@@ -36,7 +36,7 @@ class SchemaChange:
         session.begin("ISOLATION LEVEL READ COMMITTED, READ WRITE")
         seconds = session.target.settings.migrate_timeout
         give_up = time.monotonic() + seconds
-        while not session.one("SELECT pg_try_advisory_xact_lock(%s)", (LOCK_KEY,)):
+        while not session.fetch_value("SELECT pg_try_advisory_xact_lock(%s)", (LOCK_KEY,)):
             if time.monotonic() > give_up:
                 raise DatabaseLimitError(
                     f"the schema of the database at {session.where} is locked",
@@ -45,7 +45,7 @@ class SchemaChange:
                     key="database.postgresql.migrate_timeout",
                 )
             progress("waiting for another node or command that is migrating the database")
-            time.sleep(LOOK_SECONDS)
+            time.sleep(LOCK_POLL_SECONDS)
 
     def upgrade(self, revision: str = "head") -> None:
         with self.session.guarded():
@@ -57,12 +57,15 @@ class SchemaChange:
         self.session.execute(
             "INSERT INTO cluster_identity (slot, authority, created, seal) VALUES (1, %s, %s, %s)"
             " ON CONFLICT DO NOTHING",
-            (authority, created, seal(authority, created)),
+            (authority, created, owner_checksum(authority, created)),
         )
 
 
 def migrate_database(
-    session: Session, ours: tuple[str, ...], progress: Callable[[str], None], lock_timeout: float
+    session: Session,
+    cluster_hashes: tuple[str, ...],
+    progress: Callable[[str], None],
+    lock_timeout_seconds: float,
 ) -> str | None:
     """Run pending migrations, claim the database, and return its previous revision.
 
@@ -71,14 +74,14 @@ def migrate_database(
     """
     place = f"the database at {session.where}"
     change = SchemaChange(session, progress)
-    session.limit_lock_waits(lock_timeout)
+    session.limit_lock_waits(lock_timeout_seconds)
     # A process that freezes here must not hold the lock forever.
     idle = "idle_in_transaction_session_timeout"
     session.execute(f"SET LOCAL {idle} = '{session.target.pinned[idle]}'")
     before = read_revision(session.row, place)
-    check_authority(read_authority(session.row, place), ours, place)
+    check_authority(read_authority(session.row, place), cluster_hashes, place)
     progress(f"migrating the database from version {before or 'none'} to {revisions()[-1]}")
     change.upgrade()
-    change.claim(ours[0])
+    change.claim(cluster_hashes[0])
     session.commit()
     return before

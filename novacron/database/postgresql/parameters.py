@@ -16,15 +16,15 @@ from psycopg import adapters
 from psycopg.abc import AdaptContext
 from psycopg.adapt import AdaptersMap, Loader
 
-from novacron.database.store import Parameters, bad_statement
+from novacron.database.store import Parameters, bad_statement_error
 
 INT8, FLOAT8, TEXT, BYTEA, UNKNOWN = 20, 701, 25, 17, 0
 """Object ids of built-in types (``pg_type.dat``). UNKNOWN lets the server infer the type of NULL."""
 
-MOST_CACHED = 2000
+MAX_CACHED_STATEMENTS = 2000
 """NovaCron has a few hundred statements; generated ones must not exhaust memory."""
 
-_LONGEST = 1 << 30
+_MAX_VALUE_BYTES = 1 << 30
 
 _TOKENS = re.compile(
     r"""
@@ -46,7 +46,7 @@ _pack_int = struct.Struct("!q").pack
 _pack_float = struct.Struct("!d").pack
 
 
-class Bound:
+class BoundStatement:
     """A statement with its values, ready to be sent."""
 
     __slots__ = ("formats", "oids", "sql", "values")
@@ -60,7 +60,7 @@ class Bound:
         self.formats = (1,) * len(values)
 
 
-@lru_cache(MOST_CACHED)
+@lru_cache(MAX_CACHED_STATEMENTS)
 def translate(sql: str) -> tuple[bytes, tuple[str, ...]]:
     """Replace ``:name`` parameters with ``$1``, ``$2``, …; return the SQL and the names in order."""
     numbers: dict[str, int] = {}
@@ -74,13 +74,13 @@ def translate(sql: str) -> tuple[bytes, tuple[str, ...]]:
     try:
         text = _TOKENS.sub(number, sql).encode()
     except UnicodeEncodeError as error:
-        raise bad_statement("the SQL text is not valid Unicode") from error
+        raise bad_statement_error("the SQL text is not valid Unicode") from error
     if b"\0" in text:
-        raise bad_statement("the SQL text contains a NUL byte")
+        raise bad_statement_error("the SQL text contains a NUL byte")
     return text, tuple(numbers)
 
 
-def bind(sql: str, parameters: Parameters | None) -> Bound:
+def bind(sql: str, parameters: Parameters | None) -> BoundStatement:
     """Bind *parameters* to *sql*, ignoring unused ones.
 
     Raises DatabaseInvalidError, without quoting the value, for a missing or unsupported parameter.
@@ -93,16 +93,16 @@ def bind(sql: str, parameters: Parameters | None) -> Bound:
         try:
             oid, data = _encode(name, given[name])
         except KeyError:
-            raise bad_statement(f"the parameter :{name} has no value") from None
+            raise bad_statement_error(f"the parameter :{name} has no value") from None
         except struct.error:
-            raise bad_statement(f"the parameter :{name} does not fit in 64 bits") from None
+            raise bad_statement_error(f"the parameter :{name} does not fit in 64 bits") from None
         except UnicodeEncodeError:
-            raise bad_statement(f"the parameter :{name} is not valid Unicode") from None
-        if data is not None and len(data) >= _LONGEST:
-            raise bad_statement(f"the value of :{name} is larger than 1 GiB")
+            raise bad_statement_error(f"the parameter :{name} is not valid Unicode") from None
+        if data is not None and len(data) >= _MAX_VALUE_BYTES:
+            raise bad_statement_error(f"the value of :{name} is larger than 1 GiB")
         oids.append(oid)
         values.append(data)
-    return Bound(text, tuple(oids), tuple(values))
+    return BoundStatement(text, tuple(oids), tuple(values))
 
 
 def _encode(name: str, value: object) -> tuple[int, bytes | None]:
@@ -116,10 +116,12 @@ def _encode(name: str, value: object) -> tuple[int, bytes | None]:
         return FLOAT8, _pack_float(value)
     if isinstance(value, bytes | bytearray | memoryview):
         return BYTEA, bytes(value)
-    raise bad_statement(f"the parameter :{name} has the unsupported type {type(value).__name__}")
+    raise bad_statement_error(
+        f"the parameter :{name} has the unsupported type {type(value).__name__}"
+    )
 
 
-class _Number(Loader):
+class _NumericLoader(Loader):
     """Loads a whole ``numeric``, such as a sum of integers, as an int, as in SQLite."""
 
     def load(self, data: bytes | bytearray | memoryview) -> int | float:
@@ -127,7 +129,7 @@ class _Number(Loader):
         return int(text) if text.lstrip(b"-").isdigit() else float(text)
 
 
-class _Truth(Loader):
+class _BooleanLoader(Loader):
     """Loads ``boolean`` as 0 or 1, as the Store interface requires."""
 
     def load(self, data: bytes | bytearray | memoryview) -> int:
@@ -139,10 +141,10 @@ class _Context:
 
     def __init__(self) -> None:
         self.adapters = AdaptersMap(adapters)
-        self.adapters.register_loader("numeric", _Number)
-        self.adapters.register_loader("bool", _Truth)
+        self.adapters.register_loader("numeric", _NumericLoader)
+        self.adapters.register_loader("bool", _BooleanLoader)
         self.connection = None
 
 
 CONTEXT: AdaptContext = _Context()
-"""For a :class:`psycopg.adapt.Transformer`."""
+"""For a :class:`psycopg.ensure_utf8_mode.Transformer`."""

@@ -16,15 +16,15 @@ import trio
 from novacron.database.metrics import WAITING
 from novacron.database.postgresql.connection import Connection
 from novacron.database.postgresql.dial import dial
-from novacron.database.postgresql.errors import away
+from novacron.database.postgresql.errors import unavailable_error
 from novacron.database.postgresql.exchange import Mode
 from novacron.database.postgresql.target import Endpoint, Target
 from novacron.database.store import (
     MAX_WAITING,
-    DatabaseAwayError,
     DatabaseCredentialsError,
     DatabaseLimitError,
     DatabaseStaleError,
+    DatabaseUnreachableError,
     busy_error,
     closed_error,
 )
@@ -36,9 +36,9 @@ logger = logging.getLogger("novacron.database")
 AWAY = Gauge("novacron_database_away", "1 while the database server is unavailable, else 0.")
 CONNECTIONS = Gauge("novacron_database_connections", "Connections to the database server.")
 
-TICK = 0.5
+TICK_SECONDS = 0.5
 """The supervisor's interval, and the retry delay after a refused connection."""
-IDLE_SECONDS = 300.0
+IDLE_TIMEOUT_SECONDS = 300.0
 """Applies to connections above ``pool_min``."""
 
 
@@ -95,7 +95,7 @@ class Pool:
         if self._closed:
             raise closed_error()
         if self.outage is not None:
-            raise self._error_of(self.outage)
+            raise self._outage_error(self.outage)
 
     def adopt(self, connection: Connection) -> None:
         """Add a connection that was opened elsewhere to the pool, ending any outage."""
@@ -111,16 +111,16 @@ class Pool:
                 "PostgreSQL is available again",
                 extra={"server": connection.where, "away_seconds": seconds},
             )
-        self._settle_on(connection)
-        self._put(connection)
+        self._prefer_server(connection)
+        self._add_idle(connection)
 
     # --- One connection --------------------------------------------------------------------------
 
-    async def take(self, mode: Mode | None, deadline: float) -> Connection:
+    async def acquire(self, mode: Mode | None, deadline: float) -> Connection:
         """Take a live connection from the pool; return it with :meth:`release`.
 
         Raises:
-          DatabaseAwayError: the server is unavailable.
+          DatabaseUnreachableError: the server is unavailable.
           DatabaseLimitError: none became free by *deadline* (Trio time), or the queue is full.
           DatabaseError: as :func:`~novacron.database.postgresql.dial.dial`.
         """
@@ -139,10 +139,10 @@ class Pool:
         self.used.add(connection)
         return connection
 
-    def give_back(self, connection: Connection) -> None:
+    def release(self, connection: Connection) -> None:
         self.used.discard(connection)
         if connection.usable and not self._closed and self.outage is None:
-            self._put(connection)
+            self._add_idle(connection)
         else:
             connection.close()
             # Callers waiting for this connection may now have to open a new one.
@@ -151,7 +151,7 @@ class Pool:
             self._unused.set()
         self._free.release()
 
-    def _put(self, connection: Connection) -> None:
+    def _add_idle(self, connection: Connection) -> None:
         connection.idle_since = trio.current_time()
         self._idle.append(connection)
         self._returned.unpark()
@@ -164,7 +164,7 @@ class Pool:
             if idle[place].mode != mode:
                 place = next((n for n, each in enumerate(idle) if each.mode == mode), place)
             connection = idle.pop(place)
-            if connection.looks_alive():
+            if connection.is_alive():
                 return connection
             connection.close()
         return None
@@ -175,7 +175,7 @@ class Pool:
         while True:
             now = trio.current_time()
             if self.refusal is None or not self.connections or now >= self.dial_after:
-                self.dial_after = now + TICK
+                self.dial_after = now + TICK_SECONDS
                 try:
                     connection = await self._open(deadline)
                 except NovaCronError as error:
@@ -192,12 +192,12 @@ class Pool:
             if idle is not None:
                 return idle
             if self.refusal is not None and trio.current_time() >= deadline:
-                raise _again(self.refusal)
+                raise _copy_error(self.refusal)
 
     def _is_refusal(self, error: NovaCronError) -> bool:
         """Return whether *error* only prevents new connections, while open ones still work."""
         return bool(self.connections) and not isinstance(
-            error, DatabaseAwayError | DatabaseStaleError | DatabaseLimitError
+            error, DatabaseUnreachableError | DatabaseStaleError | DatabaseLimitError
         )
 
     async def _open(self, deadline: float) -> Connection:
@@ -213,7 +213,7 @@ class Pool:
                 raise DatabaseCredentialsError(
                     error.what, why=error.why, remedy=error.remedy, key=error.key
                 ) from error
-            self._settle_on(connection)
+            self._prefer_server(connection)
             self.refusal = None
             if self._closed:
                 connection.close()
@@ -254,7 +254,7 @@ class Pool:
             self._idle.remove(other)
             other.close()
 
-    def _settle_on(self, connection: Connection) -> None:
+    def _prefer_server(self, connection: Connection) -> None:
         """Prefer the server of *connection*, and close connections to primaries that it supersedes.
         Writes to those must not be acknowledged, even if they respond."""
         self.preferred = connection.endpoint
@@ -273,7 +273,7 @@ class Pool:
                     extra={"server": self.server, "why": str(error)},
                 )
             self.refusal = error
-            self.dial_after = trio.current_time() + TICK
+            self.dial_after = trio.current_time() + TICK_SECONDS
             return
         if self.outage is not None:
             self.outage.error = error
@@ -285,10 +285,10 @@ class Pool:
                 "PostgreSQL is unavailable; reconnecting in the background",
                 extra={"server": self.server, "why": str(error)},
             )
-            self._abandon()
+            self._abort_all()
             self.lost.set()
 
-    def _abandon(self) -> None:
+    def _abort_all(self) -> None:
         """Close all connections and cancel all waiting calls."""
         for connection in (*self._idle, *self.used):
             connection.close()
@@ -296,24 +296,24 @@ class Pool:
         for scope in self._waiters:
             scope.cancel()
 
-    def _error_of(self, outage: Outage) -> NovaCronError:
+    def _outage_error(self, outage: Outage) -> NovaCronError:
         error = outage.error
         stamp = time.strftime("%H:%M:%SZ", time.gmtime(outage.since))
         if isinstance(error, DatabaseError):
-            return _again(error, f" (since {stamp})")
-        return away(self.server, f"{error.what}: {error.why} (since {stamp})")
+            return _copy_error(error, f" (since {stamp})")
+        return unavailable_error(self.server, f"{error.what}: {error.why} (since {stamp})")
 
     def trim(self) -> None:
         """Close idle connections that are dead, or old and above ``pool_min``."""
         now = trio.current_time()
-        for connection in [each for each in self._idle if not each.looks_alive()]:
+        for connection in [each for each in self._idle if not each.is_alive()]:
             self._idle.remove(connection)
             connection.close()
         CONNECTIONS.set(float(self.connections))
         spare = self.connections - self.target.settings.pool_min
         for connection in self._idle[: max(spare, 0)]:
             # From the front: the oldest.
-            if now - connection.idle_since > IDLE_SECONDS:
+            if now - connection.idle_since > IDLE_TIMEOUT_SECONDS:
                 self._idle.remove(connection)
                 connection.close()
 
@@ -325,12 +325,12 @@ class Pool:
         with trio.move_on_after(grace):
             if self.used:
                 await self._unused.wait()
-        self._abandon()
+        self._abort_all()
         self.target.close()
         AWAY.remove()
         CONNECTIONS.remove()
 
 
-def _again(error: NovaCronError, more: str = "") -> NovaCronError:
+def _copy_error(error: NovaCronError, more: str = "") -> NovaCronError:
     """Return a copy of *error*, since re-raising an exception accumulates tracebacks."""
     return type(error)(error.what, why=f"{error.why}{more}", remedy=error.remedy, key=error.key)

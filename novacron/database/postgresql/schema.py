@@ -9,8 +9,8 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 
-from novacron.database.postgresql.errors import read_only
-from novacron.database.schema import PROBES, revisions, seal
+from novacron.database.postgresql.errors import read_only_error
+from novacron.database.schema import PROBES, owner_checksum, revisions
 from novacron.database.store import (
     DatabaseCorruptError,
     DatabaseInvalidError,
@@ -52,7 +52,9 @@ def refuse_foreign(query: Query, place: str) -> None:
     """Raise DatabaseSchemaError if the database has tables but no Alembic revision table."""
     names = table_names(query)
     if names and "alembic_version" not in names:
-        raise _foreign(place, "the database contains other tables: " + ", ".join(names[:3]))
+        raise _foreign_database_error(
+            place, "the database contains other tables: " + ", ".join(names[:3])
+        )
 
 
 def read_revision(query: Query, place: str) -> str | None:
@@ -69,11 +71,13 @@ def read_revision(query: Query, place: str) -> str | None:
     count, revision = query(_REVISION)
     if not any(ours):
         if count or len(table_names(query)) > 1:
-            raise _foreign(place, "the alembic_version table belongs to another program")
+            raise _foreign_database_error(
+                place, "the alembic_version table belongs to another program"
+            )
         # Alembic created its table and was interrupted before the first migration.
         return None
     if count != 1 or not revision.isascii() or not revision.isdigit():
-        raise _damaged(place, "the schema's version is unreadable")
+        raise _corrupt_error(place, "the schema's version is unreadable")
     known = revisions()
     if revision not in known:
         raise DatabaseSchemaError(
@@ -92,12 +96,12 @@ def read_authority(query: Query, place: str) -> str | None:
     authority, created, sealed = query(_OWNER)
     if authority is None:
         return None
-    if sealed != seal(authority, *struct.unpack("!d", created)):
-        raise _damaged(place, "the owner record's checksum does not match")
+    if sealed != owner_checksum(authority, *struct.unpack("!d", created)):
+        raise _corrupt_error(place, "the owner record's checksum does not match")
     return str(authority)
 
 
-def is_ready(query: Query, ours: tuple[str, ...], where: str) -> bool:
+def is_ready(query: Query, cluster_hashes: tuple[str, ...], where: str) -> bool:
     """Return whether the database is usable as is, without being migrated or claimed.
 
     Raises:
@@ -105,34 +109,36 @@ def is_ready(query: Query, ours: tuple[str, ...], where: str) -> bool:
     """
     place = f"the database at {where}"
     if query(_READ_ONLY)[0]:
-        raise read_only(where, "the database is in recovery, or its transactions are read-only")
+        raise read_only_error(
+            where, "the database is in recovery, or its transactions are read-only"
+        )
     newest = read_revision(query, place) == revisions()[-1]
     authority = read_authority(query, place)
-    check_authority(authority, ours, place)
+    check_authority(authority, cluster_hashes, place)
     if newest:
         try:
             query(_PROBES)
         except DatabaseInvalidError as error:
-            raise _damaged(place, "a table is missing or has different columns") from error
+            raise _corrupt_error(place, "a table is missing or has different columns") from error
     return newest and authority is not None
 
 
-def check_authority(authority: str | None, ours: tuple[str, ...], place: str) -> None:
+def check_authority(authority: str | None, cluster_hashes: tuple[str, ...], place: str) -> None:
     """Raise DatabaseSchemaError if the database's owner *authority* is another cluster.
 
     *cluster_hashes* is this cluster's id followed by its current and former CAs.
     """
-    if authority is not None and authority not in ours:
+    if authority is not None and authority not in cluster_hashes:
         raise DatabaseSchemaError(
             f"{place} belongs to another cluster",
-            why=f"the database was created by nodes of the CA {authority}, but this node trusts {', '.join(ours)}",
+            why=f"the database was created by nodes of the CA {authority}, but this node trusts {', '.join(cluster_hashes)}",
             remedy="give this cluster its own database.postgresql.name, or have this node join "
             "the cluster the database belongs to",
             key="database.postgresql.name",
         )
 
 
-def _foreign(place: str, why: str) -> DatabaseSchemaError:
+def _foreign_database_error(place: str, why: str) -> DatabaseSchemaError:
     return DatabaseSchemaError(
         f"{place} is not a NovaCron database",
         why=why,
@@ -141,7 +147,7 @@ def _foreign(place: str, why: str) -> DatabaseSchemaError:
     )
 
 
-def _damaged(place: str, why: str) -> DatabaseCorruptError:
+def _corrupt_error(place: str, why: str) -> DatabaseCorruptError:
     return DatabaseCorruptError(
         f"{place} is corrupt",
         why=why,

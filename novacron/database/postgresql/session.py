@@ -21,45 +21,47 @@ import trio
 
 from novacron.database.postgresql.dial import check_primary, check_settings, dial
 from novacron.database.postgresql.errors import (
-    NO_NAME,
-    away,
-    first_line,
-    lost,
+    INVALID_HOST_NAME,
+    connection_lost_error,
     map_failed_login,
     map_result,
     outcome_unknown,
+    trim_libpq_message,
+    unavailable_error,
 )
 from novacron.database.postgresql.target import (
     Endpoint,
     Target,
     conninfo,
-    duration,
-    milliseconds,
-    options,
+    format_duration,
+    format_options,
+    to_timeout_ms,
 )
 from novacron.database.postgresql.timeline import TIMELINE, Timeline, read_timeline
 from novacron.database.store import (
-    DatabaseAwayError,
     DatabaseInvalidError,
     DatabaseReadOnlyError,
     DatabaseTlsError,
+    DatabaseUnreachableError,
     closed_on_error,
 )
 from novacron.errors import DatabaseError
 
-LEAST_TIMEOUT: Final = 2.0
+MIN_CONNECT_TIMEOUT_SECONDS: Final = 2.0
 """The driver's minimum."""
 
 
 class Session:
     """A blocking connection in autocommit mode. Closing it rolls back any open transaction."""
 
-    def __init__(self, target: Target, endpoint: Endpoint, silence: float) -> None:
+    def __init__(self, target: Target, endpoint: Endpoint, silence_seconds: float) -> None:
         """Connect. The server is probed after *silence_seconds* without a response."""
         self.target = target
         self.where = endpoint.address
         self.raw = _connect(target, endpoint)
-        self._watch = Watchdog(self.raw, lambda: _connect(target, endpoint).close(), silence)
+        self._watch = Watchdog(
+            self.raw, lambda: _connect(target, endpoint).close(), silence_seconds
+        )
 
     def fetch(self, statement: str, parameters: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
         """Run a statement and return all its rows."""
@@ -69,7 +71,7 @@ class Session:
     def row(self, statement: str) -> tuple[Any, ...]:
         return self.fetch(statement)[0]
 
-    def one(self, statement: str, parameters: tuple[Any, ...] = ()) -> Any:
+    def fetch_value(self, statement: str, parameters: tuple[Any, ...] = ()) -> Any:
         """Run a statement and return the first column of its first row, or None."""
         rows = self.fetch(statement, parameters)
         return rows[0][0] if rows else None
@@ -85,7 +87,7 @@ class Session:
 
     def limit_lock_waits(self, seconds: float) -> None:
         """Wait at most *seconds* for a lock, until the transaction ends."""
-        self.execute(f"SET LOCAL lock_timeout = {milliseconds(seconds)}")
+        self.execute(f"SET LOCAL lock_timeout = {to_timeout_ms(seconds)}")
 
     def commit(self) -> None:
         """Commit; raise DatabaseOutcomeUnknownError if the connection is lost meanwhile."""
@@ -105,9 +107,9 @@ class Session:
             with self._watch as watch:
                 yield watch
         except psycopg.Error as error:
-            raise self._explain(error) from error
+            raise self._convert_error(error) from error
         except OSError as error:
-            raise lost(self.where, error.strerror or "") from error
+            raise connection_lost_error(self.where, error.strerror or "") from error
 
     def close(self) -> None:
         self.raw.close()
@@ -119,14 +121,14 @@ class Session:
     def __exit__(self, *exception: object) -> None:
         self.close()
 
-    def _explain(self, error: psycopg.Error) -> DatabaseError:
+    def _convert_error(self, error: psycopg.Error) -> DatabaseError:
         if self._watch.failure is not None:
             return self._watch.failure
         if error.pgresult is not None:
             return map_result(error.pgresult, self.where, reading=False, within=0.0)
         if isinstance(error, psycopg.DataError):
             return DatabaseInvalidError("a value cannot be stored in PostgreSQL", why=str(error))
-        return lost(self.where, first_line(str(error)))
+        return connection_lost_error(self.where, trim_libpq_message(str(error)))
 
 
 class Watchdog:
@@ -136,11 +138,11 @@ class Watchdog:
     """
 
     def __init__(
-        self, raw: psycopg.Connection[Any], probe: Callable[[], None], silence: float
+        self, raw: psycopg.Connection[Any], probe: Callable[[], None], silence_seconds: float
     ) -> None:
         self._raw = raw
         self._probe = probe
-        self._silence = silence
+        self._silence_seconds = silence_seconds
         self._last = time.monotonic()
         self._waiting = 0
         self._closed = False
@@ -149,7 +151,7 @@ class Watchdog:
         self.failure: DatabaseError | None = None
         """Why the connection was aborted."""
 
-    def alive(self) -> None:
+    def note_activity(self) -> None:
         """Record that the server has just responded. Costs only a clock read."""
         self._last = time.monotonic()
 
@@ -161,7 +163,7 @@ class Watchdog:
             self._thread.join()
 
     def __enter__(self) -> Self:
-        self.alive()
+        self.note_activity()
         with self._changed:
             self._waiting += 1
             if self._thread is None:
@@ -179,32 +181,32 @@ class Watchdog:
             with self._changed:
                 if self._closed:
                     return
-                left = self._last + self._silence - time.monotonic()
+                left = self._last + self._silence_seconds - time.monotonic()
                 if not self._waiting or left > 0:
                     self._changed.wait(left if self._waiting else None)
                     continue
             failure: DatabaseError | None = None
             try:
                 self._probe()
-            except DatabaseAwayError as error:
+            except DatabaseUnreachableError as error:
                 failure = error
             except Exception:
                 pass
             with self._changed:
                 if failure is not None and self._waiting and not self._closed:
                     self.failure = failure
-                    self._cut()
+                    self._shut_down_socket()
                     return
-            self.alive()
+            self.note_activity()
 
-    def _cut(self) -> None:
+    def _shut_down_socket(self) -> None:
         with contextlib.suppress(OSError, psycopg.Error):
             copy = socket.socket(fileno=os.dup(self._raw.fileno()))
             with contextlib.closing(copy):
                 copy.shutdown(socket.SHUT_RDWR)
 
 
-def open_session(target: Target, silence: float, *, changing: bool) -> Session:
+def open_session(target: Target, silence_seconds: float, *, writable: bool) -> Session:
     """Open a blocking session to the first server that is not a superseded primary.
 
     With *writable*, standbys are skipped, and DatabaseReadOnlyError is raised if no reachable
@@ -214,14 +216,16 @@ def open_session(target: Target, silence: float, *, changing: bool) -> Session:
     found: list[Session] = []
     for endpoint in target.endpoints:
         try:
-            with closed_on_error(Session(target, endpoint, silence)) as session:
-                check_settings(target.pinned | _changes(target), session.row, session.where)
-                if changing:
+            with closed_on_error(Session(target, endpoint, silence_seconds)) as session:
+                check_settings(
+                    target.pinned | _command_settings(target), session.row, session.where
+                )
+                if writable:
                     check_primary(session.raw.info.parameter_status, session.where, target)
             found.append(session)
         except DatabaseError as error:
             failures.append(error)
-    chosen = _first_that_was_not_replaced(found)
+    chosen = _first_not_superseded(found)
     for session in found:
         if session is not chosen:
             session.close()
@@ -236,7 +240,7 @@ def open_session(target: Target, silence: float, *, changing: bool) -> Session:
     raise failures[0]
 
 
-def _first_that_was_not_replaced(sessions: list[Session]) -> Session | None:
+def _first_not_superseded(sessions: list[Session]) -> Session | None:
     if len(sessions) < 2:
         return sessions[0] if sessions else None
     timelines: dict[Session, Timeline | None] = {}
@@ -253,11 +257,11 @@ def _first_that_was_not_replaced(sessions: list[Session]) -> Session | None:
 
 
 def _connect(target: Target, endpoint: Endpoint) -> psycopg.Connection[Any]:
-    timeout = max(LEAST_TIMEOUT, target.settings.connect_timeout)
+    timeout = max(MIN_CONNECT_TIMEOUT_SECONDS, target.settings.connect_timeout)
     parameters = target.parameters(endpoint, None) | {"connect_timeout": str(round(timeout))}
     parameters["application_name"] = "novacron database"
     # A later option overrides an earlier one.
-    parameters["options"] += " " + options(_changes(target))
+    parameters["options"] += " " + format_options(_command_settings(target))
     try:
         return psycopg.Connection[Any].connect(
             conninfo(parameters).decode("utf-8", "surrogateescape"),
@@ -265,10 +269,10 @@ def _connect(target: Target, endpoint: Endpoint) -> psycopg.Connection[Any]:
             prepare_threshold=None,
         )
     except UnicodeError as error:
-        raise away(endpoint.address, NO_NAME) from error
+        raise unavailable_error(endpoint.address, INVALID_HOST_NAME) from error
     except psycopg.Error as error:
         if isinstance(error, psycopg.errors.ConnectionTimeout):
-            raise away(endpoint.address, f"timed out after {timeout:g} s") from None
+            raise unavailable_error(endpoint.address, f"timed out after {timeout:g} s") from None
         # Not chained: the driver's exception contains the connection string with the password.
         used = error.pgconn is not None and error.pgconn.used_password
         raise map_failed_login(
@@ -276,13 +280,13 @@ def _connect(target: Target, endpoint: Endpoint) -> psycopg.Connection[Any]:
         ) from None
 
 
-def _changes(target: Target) -> dict[str, str]:
+def _command_settings(target: Target) -> dict[str, str]:
     """Return the session settings in which a command differs from a node. The watchdog replaces
     timeouts, and a standby does not support serializable transactions."""
     return {
         "statement_timeout": "0",
         "idle_in_transaction_session_timeout": "0",
-        "lock_timeout": duration(target.query_timeout),
+        "lock_timeout": format_duration(target.query_timeout),
         "default_transaction_isolation": "read committed",
     }
 
@@ -290,7 +294,7 @@ def _changes(target: Target) -> dict[str, str]:
 def _diagnose_tls(target: Target) -> None:
     """Connect as a node would, to raise a more detailed certificate error."""
 
-    async def look() -> None:
+    async def connect() -> None:
         (await dial(target)).close()
 
-    trio.run(look)
+    trio.run(connect)

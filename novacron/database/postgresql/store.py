@@ -14,43 +14,49 @@ import time
 
 import trio
 
-from novacron.database.metrics import Tally
+from novacron.database.metrics import StatementCounter
 from novacron.database.postgresql.connection import IDLE, Connection
 from novacron.database.postgresql.errors import (
-    RepeatableError,
-    lost,
+    RetryableError,
+    connection_lost_error,
     map_result,
     outcome_unknown,
     schema_changed,
-    timed_out,
-    unreplicated,
+    statement_timeout_error,
+    unreplicated_error,
 )
-from novacron.database.postgresql.exchange import Answer, LostError, Mode, OverdueError, Step
+from novacron.database.postgresql.exchange import (
+    ConnectionLostError,
+    DeadlineExceededError,
+    Mode,
+    Response,
+    Step,
+)
 from novacron.database.postgresql.failover import FailoverMonitor
 from novacron.database.postgresql.parameters import bind
 from novacron.database.postgresql.pool import Pool
 from novacron.database.postgresql.supervisor import supervise
-from novacron.database.postgresql.target import Target, milliseconds
+from novacron.database.postgresql.target import Target, to_timeout_ms
 from novacron.database.store import (
-    CLOSE_GRACE,
-    FETCH_LIMIT,
+    CLOSE_GRACE_SECONDS,
+    DEFAULT_MAX_ROWS,
     DatabaseReadOnlyError,
     Parameters,
     Row,
     StoreStatistics,
-    stray_transaction,
-    too_many_rows,
+    stray_transaction_error,
+    too_many_rows_error,
 )
 from novacron.errors import DatabaseError
 from novacron.observe import Counter
 
-REPEATS = Counter(
+RETRIES = Counter(
     "novacron_database_repeats_total",
     "Statements retried after a conflict or a lost connection.",
     ("what",),
 )
 
-FIRST_PAUSE, LONGEST_PAUSE = 0.005, 0.25
+MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.005, 0.25
 """Exponential back-off with jitter, so that conflicting statements do not collide again."""
 
 
@@ -66,10 +72,10 @@ class PostgresqlStore:
         self.target = target
         self.pool = Pool(target)
         self.failover = FailoverMonitor(self.pool)
-        self._reading = Mode(False, milliseconds(target.query_timeout))
-        self._writing = Mode(True, milliseconds(target.query_timeout))
+        self._reading = Mode(False, to_timeout_ms(target.query_timeout))
+        self._writing = Mode(True, to_timeout_ms(target.query_timeout))
         self._supervision = trio.CancelScope()
-        self._tally = Tally()
+        self._tally = StatementCounter()
 
     async def supervise(self) -> None:
         """Reconnect after outages and follow promotions, until the store is closed."""
@@ -85,7 +91,7 @@ class PostgresqlStore:
         sql: str,
         parameters: Parameters | None = None,
         *,
-        limit: int = FETCH_LIMIT,
+        limit: int = DEFAULT_MAX_ROWS,
         within: float | None = None,
     ) -> list[Row]:
         answer = await self._run(self._reading, Step(bind(sql, parameters), limit), within)
@@ -127,54 +133,54 @@ class PostgresqlStore:
     async def close(self) -> None:
         self._supervision.cancel()
         with trio.CancelScope(shield=True):
-            await self.pool.close(CLOSE_GRACE)
+            await self.pool.close(CLOSE_GRACE_SECONDS)
 
-    async def _run(self, mode: Mode, step: Step, within: float | None) -> Answer:
+    async def _run(self, mode: Mode, step: Step, within: float | None) -> Response:
         """Run *step*, retrying while that is safe and ``retry_for`` allows."""
         self.pool.check()
         seconds = self.target.query_timeout if within is None else within
         if seconds > self.target.query_timeout:
-            mode = Mode(mode.writing, milliseconds(seconds))
+            mode = Mode(mode.writing, to_timeout_ms(seconds))
         kind = "write" if mode.writing else "read"
         now = trio.current_time()
         deadline, until = now + seconds, now + min(seconds, self.target.settings.retry_for)
-        pause = FIRST_PAUSE
+        pause = MIN_BACKOFF_SECONDS
         while True:
             try:
-                connection = await self.pool.take(mode, deadline)
+                connection = await self.pool.acquire(mode, deadline)
                 started = time.perf_counter()
                 try:
                     answer = await self._exchange(connection, step, mode, deadline, seconds)
                 finally:
-                    self.pool.give_back(connection)
-                self._tally.done(kind, time.perf_counter() - started)
+                    self.pool.release(connection)
+                self._tally.record_success(kind, time.perf_counter() - started)
                 return answer
             except DatabaseError as error:
                 if (
-                    not isinstance(error, RepeatableError | DatabaseReadOnlyError)
+                    not isinstance(error, RetryableError | DatabaseReadOnlyError)
                     or self.pool.outage is not None
                     or trio.current_time() + pause >= until
                 ):
-                    self._tally.failed(error)
+                    self._tally.record_error(error)
                     raise
-            REPEATS.inc(kind)
+            RETRIES.inc(kind)
             await trio.sleep(pause * random.uniform(0.5, 1.5))
-            pause = min(2 * pause, LONGEST_PAUSE)
+            pause = min(2 * pause, MAX_BACKOFF_SECONDS)
 
     async def _exchange(
         self, connection: Connection, step: Step, mode: Mode, deadline: float, within: float
-    ) -> Answer:
+    ) -> Response:
         """Run *step* once and convert its failures. *within* is the timeout for error messages."""
         where = connection.where
         try:
             answer = await connection.exchange([step], deadline, mode)
-        except OverdueError:
-            raise timed_out(within) from None
-        except LostError as error:
+        except DeadlineExceededError:
+            raise statement_timeout_error(within) from None
+        except ConnectionLostError as error:
             if mode.writing and error.sent:
                 raise outcome_unknown(where) from error
             await trio.lowlevel.checkpoint_if_cancelled()
-            raise lost(where, error.why) from error
+            raise connection_lost_error(where, error.why) from error
         if answer.stale:
             raise schema_changed()
         if answer.error is not None:
@@ -183,12 +189,12 @@ class PostgresqlStore:
                 self.pool.note_read_only(connection)
             raise mapped
         if mode.writing and answer.unreplicated:
-            self.failover.hurry()
-            raise unreplicated(where)
+            self.failover.request_poll()
+            raise unreplicated_error(where)
         if answer.overflow:
-            raise too_many_rows(step.rows)
+            raise too_many_rows_error(step.rows)
         if connection.status != IDLE:
             # The server rolls back when its connection ends.
             connection.close()
-            raise stray_transaction()
+            raise stray_transaction_error()
         return answer

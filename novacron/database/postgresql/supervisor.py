@@ -13,18 +13,18 @@ import trio
 
 from novacron.database.postgresql.connection import Connection
 from novacron.database.postgresql.dial import dial
-from novacron.database.postgresql.pool import TICK, Pool
+from novacron.database.postgresql.pool import TICK_SECONDS, Pool
 from novacron.database.postgresql.target import Endpoint
 from novacron.errors import NovaCronError
 
-FIRST_DELAY, LONGEST_DELAY = 0.1, 5.0
+MIN_RECONNECT_SECONDS, MAX_RECONNECT_SECONDS = 0.1, 5.0
 """Exponential back-off. The maximum bounds the recovery delay, and keeps ten thousand nodes to two
 thousand attempts per second, which a starting server can handle."""
 
-SILENT_AFTER = 1.0
+PROBE_AFTER_SECONDS = 1.0
 """Silence after which the server is probed. Long statements are rare and are not affected."""
 
-LOOK_AGAIN_AFTER = 10.0
+PROBE_INTERVAL_SECONDS = 10.0
 """Between probes during the same statement."""
 
 
@@ -32,9 +32,9 @@ async def supervise(pool: Pool) -> None:
     """Reconnect, trim and refill *pool*, and probe a silent server, until cancelled."""
     probed: dict[Connection, float] = {}
     while True:
-        with trio.move_on_after(TICK):
+        with trio.move_on_after(TICK_SECONDS):
             await pool.lost.wait()
-        pauses = pauses_between_attempts()
+        pauses = reconnect_delays()
         while pool.outage is not None:
             await trio.sleep(next(pauses))
             await _probe(pool, None)
@@ -44,14 +44,16 @@ async def supervise(pool: Pool) -> None:
         probed = {
             each: at
             for each, at in probed.items()
-            if each.idle_since < at and now - at < LOOK_AGAIN_AFTER
+            if each.idle_since < at and now - at < PROBE_INTERVAL_SECONDS
         }
-        silent = any(now - at > SILENT_AFTER and each not in probed for each, at in busy.items())
+        silent = any(
+            now - at > PROBE_AFTER_SECONDS and each not in probed for each, at in busy.items()
+        )
         if silent:
             probed = dict.fromkeys(busy, now)
         # Refilling also lets an idle node detect an outage.
         short = pool.connections < pool.target.settings.pool_min
-        refused = pool.refusal is not None and now - pool.dial_after > LONGEST_DELAY
+        refused = pool.refusal is not None and now - pool.dial_after > MAX_RECONNECT_SECONDS
         if silent or short or refused:
             await _probe(pool, pool.preferred)
 
@@ -69,9 +71,9 @@ async def _probe(pool: Pool, preferred: Endpoint | None) -> None:
         pool.adopt(connection)
 
 
-def pauses_between_attempts() -> Iterator[float]:
+def reconnect_delays() -> Iterator[float]:
     """Yield the seconds to wait before each reconnection attempt, with back-off and jitter."""
-    delay = FIRST_DELAY
+    delay = MIN_RECONNECT_SECONDS
     while True:
         yield delay * random.uniform(0.75, 1.25)
-        delay = min(2 * delay, LONGEST_DELAY)
+        delay = min(2 * delay, MAX_RECONNECT_SECONDS)

@@ -25,10 +25,17 @@ DEFAULT_PORT = 5432
 
 KEEPALIVE_SECONDS = 10
 """Idle time before TCP keepalives; three missed probes, 3 s apart, drop the connection."""
-UNACKNOWLEDGED_MILLISECONDS = 10_000
+TCP_USER_TIMEOUT_MS = 10_000
 """Detects a server host that lost power, instead of waiting the kernel's default 15 minutes."""
 
-_BESIDE = ("PGSERVICE", "PGSERVICEFILE", "PGSYSCONFDIR", "PGDATESTYLE", "PGTZ", "PGGEQO")
+_EXTRA_LIBPQ_VARIABLES = (
+    "PGSERVICE",
+    "PGSERVICEFILE",
+    "PGSYSCONFDIR",
+    "PGDATESTYLE",
+    "PGTZ",
+    "PGGEQO",
+)
 """Variables that libpq reads regardless of the connection string."""
 
 
@@ -93,10 +100,10 @@ class Target:
         self.endpoints = tuple(parse_endpoint(text) for text in settings.hosts)
         self.addresses = ", ".join(endpoint.address for endpoint in self.endpoints)
         self._key_descriptor: int | None = None
-        self._check(settings)
-        self._forget_environment()
+        self._check_settings(settings)
+        self._clear_libpq_environment()
 
-    def _check(self, settings: PostgresqlSettings) -> None:
+    def _check_settings(self, settings: PostgresqlSettings) -> None:
         if settings.tls == "off" and not settings.plaintext:
             for endpoint in self.endpoints:
                 if not endpoint.is_local:
@@ -123,11 +130,11 @@ class Target:
                 key=f"{KEY}.pool_min",
             )
 
-    def _forget_environment(self) -> None:
+    def _clear_libpq_environment(self) -> None:
         """Unset libpq's environment variables, except those that a secret reference names."""
         secrets = (self.settings.password, self.settings.private_key)
         named = (option.envvar for option in pq.Conninfo.get_defaults() if option.envvar)
-        for name in (*_BESIDE, *(variable.decode() for variable in named)):
+        for name in (*_EXTRA_LIBPQ_VARIABLES, *(variable.decode() for variable in named)):
             if f"env:{name}" not in secrets:
                 os.environ.pop(name, None)
 
@@ -151,7 +158,7 @@ class Target:
             "port": str(endpoint.port),
             "dbname": settings.name,
             "user": settings.user,
-            "options": self._options(),
+            "options": self._startup_options(),
             "client_encoding": "UTF8",
             "application_name": "novacron",
             # A path that cannot exist; libpq warns if given /dev/null itself.
@@ -165,7 +172,7 @@ class Target:
             "keepalives_idle": str(KEEPALIVE_SECONDS),
             "keepalives_interval": "3",
             "keepalives_count": "3",
-            "tcp_user_timeout": str(UNACKNOWLEDGED_MILLISECONDS),
+            "tcp_user_timeout": str(TCP_USER_TIMEOUT_MS),
         }
         if address is not None:
             found["hostaddr"] = address
@@ -177,7 +184,7 @@ class Target:
             # Otherwise libpq looks for a client certificate even without TLS.
             found["sslcertmode"] = "disable"
         else:
-            found |= self._tls()
+            found |= self._tls_parameters()
         return found
 
     @property
@@ -185,9 +192,11 @@ class Target:
         """The session settings that the code relies on, formatted as the server reports them."""
         return {
             "default_transaction_isolation": "serializable",
-            "statement_timeout": duration(self.query_timeout),
+            "statement_timeout": format_duration(self.query_timeout),
             # A node that freezes inside a transaction must not hold its locks forever.
-            "idle_in_transaction_session_timeout": duration(max(60.0, 2 * self.query_timeout)),
+            "idle_in_transaction_session_timeout": format_duration(
+                max(60.0, 2 * self.query_timeout)
+            ),
             # Aborts a statement whose client has died.
             "client_connection_check_interval": "2s",
             # A commit that no standby confirmed is reported as a warning.
@@ -197,9 +206,9 @@ class Target:
             "TimeZone": "UTC",
         }
 
-    def _options(self) -> str:
+    def _startup_options(self) -> str:
         """Return the session settings for the startup packet, where they cost no round trip."""
-        return options(
+        return format_options(
             {
                 **self.pinned,
                 # A node that lost power must not hold its locks for the kernel's default of two
@@ -207,15 +216,15 @@ class Target:
                 "tcp_keepalives_idle": str(KEEPALIVE_SECONDS),
                 "tcp_keepalives_interval": "3",
                 "tcp_keepalives_count": "3",
-                "tcp_user_timeout": str(UNACKNOWLEDGED_MILLISECONDS),
+                "tcp_user_timeout": str(TCP_USER_TIMEOUT_MS),
             }
         )
 
-    def _tls(self) -> dict[str, str]:
+    def _tls_parameters(self) -> dict[str, str]:
         settings = self.settings
         found = {
             "sslmode": settings.tls,
-            "sslrootcert": _existing(settings.ca_certificate, "ca_certificate"),
+            "sslrootcert": _require_file(settings.ca_certificate, "ca_certificate"),
             "ssl_min_protocol_version": "TLSv1.2",
             "sslcertmode": "disable" if settings.certificate is None else "allow",
         }
@@ -227,16 +236,16 @@ class Target:
                     remedy="set ca_certificate, or tls to verify-full",
                     key=f"{KEY}.ca_certificate",
                 )
-            found["sslrootcert"] = _system_authorities()
+            found["sslrootcert"] = _system_ca_file()
         if settings.certificate is not None and settings.private_key is not None:
-            found["sslcert"] = _existing(settings.certificate, "certificate")
-            found["sslkey"] = self._private_key(settings.private_key)
+            found["sslcert"] = _require_file(settings.certificate, "certificate")
+            found["sslkey"] = self._private_key_path(settings.private_key)
             # A dummy passphrase: without one, the TLS library would block on a terminal prompt. A
             # node's keys are not encrypted.
             found["sslpassword"] = "none"
         return found
 
-    def _private_key(self, reference: str) -> str:
+    def _private_key_path(self, reference: str) -> str:
         """Return a path to the private key, as libpq requires a file private to this user."""
         if reference.startswith("file:"):
             # Validated like any secret; libpq then reads the file itself.
@@ -257,21 +266,21 @@ class Target:
             os.close(descriptor)
 
 
-def milliseconds(seconds: float) -> int:
+def to_timeout_ms(seconds: float) -> int:
     """Convert seconds to a server timeout in milliseconds, at least 1, since 0 means no limit."""
     return max(1, min(int(seconds * 1000), 2**31 - 1))
 
 
-def duration(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Format a timeout as PostgreSQL does, in the largest unit that divides it evenly."""
-    count = milliseconds(seconds)
+    count = to_timeout_ms(seconds)
     for unit, size in (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1000)):
         if count % size == 0:
             return f"{count // size}{unit}"
     return f"{count}ms"
 
 
-def options(settings: Mapping[str, str]) -> str:
+def format_options(settings: Mapping[str, str]) -> str:
     """Format session *settings* as libpq's ``options`` parameter."""
     return " ".join(f"-c {name}=" + value.replace(" ", "\\ ") for name, value in settings.items())
 
@@ -287,7 +296,7 @@ def conninfo(parameters: Mapping[str, str]) -> bytes:
     )
 
 
-def _system_authorities() -> str:
+def _system_ca_file() -> str:
     """Return the system's CA bundle, which the driver's bundled TLS library would not find."""
     import ssl
 
@@ -298,7 +307,7 @@ def _system_authorities() -> str:
     return "system"
 
 
-def _existing(path: str | None, key: str) -> str:
+def _require_file(path: str | None, key: str) -> str:
     if path is not None and not Path(path).is_file():
         raise DatabaseUnavailableError(
             f"cannot read {path}",

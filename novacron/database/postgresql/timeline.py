@@ -37,7 +37,7 @@ class Timeline(Record):
         """Return whether this timeline precedes *other* in the same system."""
         return other is not None and self.system == other.system and self.number < other.number
 
-    def is_beside(self, other: Timeline) -> bool:
+    def is_rival(self, other: Timeline) -> bool:
         """Return whether *other* is a different server on the same timeline."""
         return (self.system, self.number) == (other.system, other.number) and (
             self.started != other.started
@@ -63,11 +63,11 @@ class TimelineGuard:
             return
         if found.is_older(self.newest):
             assert self.newest is not None
-            raise stale(where, found, self.newest)
+            raise stale_primary_error(where, found, self.newest)
         self.newest = found
 
 
-def stale(where: str, found: Timeline, newest: Timeline) -> DatabaseStaleError:
+def stale_primary_error(where: str, found: Timeline, newest: Timeline) -> DatabaseStaleError:
     return DatabaseStaleError(
         f"PostgreSQL at {where} is a superseded primary that still accepts writes",
         why=f"the server is on timeline {found.number}, but another was promoted to timeline {newest.number}; writes to the old primary would be lost",
@@ -76,7 +76,7 @@ def stale(where: str, found: Timeline, newest: Timeline) -> DatabaseStaleError:
     )
 
 
-def beside(where: str, found: Timeline) -> DatabaseStaleError:
+def split_brain_error(where: str, found: Timeline) -> DatabaseStaleError:
     """Return the error for a second writable server on the same timeline."""
     return DatabaseStaleError(
         f"PostgreSQL at {where} is writable in addition to the primary in use",

@@ -20,7 +20,7 @@ from novacron.database.sqlite.errors import mapped_errors
 from novacron.database.sqlite.files import (
     overwrite,
     rename_durably,
-    replacement,
+    replacement_path,
     sync_file,
     temporary_database,
 )
@@ -36,7 +36,7 @@ def backup_directory(database: Path) -> Path:
     return database.parent / "backups"
 
 
-def make_backup(
+def create_backup(
     raw: sqlite3.Connection,
     database: Path,
     revision: str,
@@ -104,12 +104,12 @@ def newest_good_backup(database: Path, node_id: str) -> Path | None:
 
 
 def prepare_copy(backup: Path, database: Path) -> Path:
-    """Copy *backup* to :func:`replacement`, which exists only when it is complete."""
+    """Copy *backup* to :func:`replacement_path`, which exists only when it is complete."""
     with temporary_database(database.with_name(f".{database.name}.copying")) as temporary:
         shutil.copyfile(backup, temporary)
         sync_file(temporary)
-        rename_durably(temporary, replacement(database))
-    return replacement(database)
+        rename_durably(temporary, replacement_path(database))
+    return replacement_path(database)
 
 
 def undo_migration(arguments: Mapping[str, Any]) -> None:
@@ -124,14 +124,16 @@ def undo_migration(arguments: Mapping[str, Any]) -> None:
         return
     # A backup has the same creation time as its database; an unrelated replacement does not.
     created = "SELECT created FROM node_identity"
-    born = _peek(backup, created)
-    if born and _peek(database, created) not in ([], born):
+    backup_created = _query_or_empty(backup, created)
+    if backup_created and _query_or_empty(database, created) not in ([], backup_created):
         return
-    if _peek(database, "SELECT version_num FROM alembic_version") != [(arguments["revision"],)]:
+    if _query_or_empty(database, "SELECT version_num FROM alembic_version") != [
+        (arguments["revision"],)
+    ]:
         overwrite(prepare_copy(backup, database), database)
 
 
-def _peek(database: Path, sql: str) -> list[Any]:
+def _query_or_empty(database: Path, sql: str) -> list[Any]:
     """Run *sql* read-only and return its rows, or none if *database* is unreadable."""
     try:
         with closing(open_reader(database)) as raw:

@@ -17,14 +17,14 @@ from typing import Any
 
 import trio
 
-from novacron.database.sqlite.errors import is_busy, is_damage, map_error
-from novacron.database.store import DatabaseLimitError, closed_on_error, stray_transaction
+from novacron.database.sqlite.errors import is_busy, is_corruption, map_error
+from novacron.database.store import DatabaseLimitError, closed_on_error, stray_transaction_error
 from novacron.units import MIB
 
 PROGRESS_STEPS = 4000
 """VDBE steps between deadline checks: 50 to 200 µs, so checks (under 1 µs) cost nothing."""
 
-BUSY_PAUSE = 0.005
+BUSY_RETRY_SECONDS = 0.005
 """The pause between lock attempts. SQLite's busy handler ignores cancellation, so it is off."""
 
 _FAILURES = (sqlite3.Error, sqlite3.Warning, OverflowError, UnicodeError, MemoryError)
@@ -70,20 +70,20 @@ def open_reader(path: Path) -> sqlite3.Connection:
     return raw
 
 
-def open_patiently(
+def open_with_retry(
     opener: Callable[[Path], sqlite3.Connection], path: Path, script: str, seconds: float
 ) -> sqlite3.Connection:
     """Open *path* and run *script*; retry for *seconds* while another process holds a lock."""
-    give_up = time.monotonic() + seconds
+    deadline = time.monotonic() + seconds
     while True:
         try:
             with closed_on_error(opener(path)) as raw:
                 raw.executescript(script)
             return raw
         except sqlite3.OperationalError as error:
-            if not is_busy(error) or time.monotonic() >= give_up:
+            if not is_busy(error) or time.monotonic() >= deadline:
                 raise
-            time.sleep(BUSY_PAUSE)
+            time.sleep(BUSY_RETRY_SECONDS)
 
 
 def transaction(raw: sqlite3.Connection) -> sqlite3.Connection:
@@ -119,16 +119,16 @@ class Call:
     Args:
       work: Runs in the thread; retried while another process holds the lock.
       within: The timeout in seconds, including the wait for a thread.
-      joins: Whether the call may share a transaction with other writes.
+      groupable: Whether the call may share a transaction with other writes.
     """
 
     def __init__(
-        self, work: Callable[[sqlite3.Connection], Any], within: float, joins: bool
+        self, work: Callable[[sqlite3.Connection], Any], within: float, groupable: bool
     ) -> None:
         self.work = work
         self.within = within
         self.deadline = time.monotonic() + within
-        self.joins = joins
+        self.groupable = groupable
         self.task = trio.lowlevel.current_task()
         self.cancelled = False
         self.value: Any = None
@@ -151,7 +151,7 @@ class Connection:
         self._raw: sqlite3.Connection | None = None
         self._call: Call | None = None
         self._deadline = 0.0
-        self._late = False
+        self._timed_out = False
         self._closing = False
         self.damaged = False
         """Set once SQLite has reported corruption on this connection."""
@@ -162,7 +162,7 @@ class Connection:
 
     def adopt(self, raw: sqlite3.Connection) -> None:
         """Use the already open connection *raw* instead of opening one lazily."""
-        raw.set_progress_handler(self._should_stop, PROGRESS_STEPS)
+        raw.set_progress_handler(self._should_interrupt, PROGRESS_STEPS)
         self._raw = raw
 
     def run(self, call: Call) -> Any:
@@ -186,17 +186,17 @@ class Connection:
                 except sqlite3.OperationalError as error:
                     if not is_busy(error) or (raw is not None and raw.in_transaction):
                         raise
-                    if time.monotonic() - began >= self._busy_timeout or self._should_stop():
+                    if time.monotonic() - began >= self._busy_timeout or self._should_interrupt():
                         raise
-                    time.sleep(BUSY_PAUSE)
+                    time.sleep(BUSY_RETRY_SECONDS)
             if raw.in_transaction:
-                raise stray_transaction()
+                raise stray_transaction_error()
             return result
         except _FAILURES as error:
-            raise self._explain(error, call) from error
+            raise self._translate_error(error, call) from error
         finally:
             self._call = None
-            self._leave_transaction()
+            self._roll_back_if_open()
 
     def run_group(self, calls: Iterable[Call], until: float) -> bool:
         """Run several single-write *calls* in one transaction, storing each result in its call.
@@ -219,11 +219,11 @@ class Connection:
                     self._begin(call, latest)
                     call.value = call.work(raw)
                 except _FAILURES as error:
-                    call.error = self._explain(error, call)
+                    call.error = self._translate_error(error, call)
                 except Exception as error:
                     # Raised before SQLite ran the statement: cancellation, or a failing parameter.
                     call.error = error
-                if self._late or not raw.in_transaction:
+                if self._timed_out or not raw.in_transaction:
                     return False
                 latest = until
             self._call = None
@@ -232,7 +232,7 @@ class Connection:
             return False
         finally:
             self._call = None
-            self._leave_transaction()
+            self._roll_back_if_open()
         return True
 
     def interrupt(self) -> None:
@@ -250,13 +250,13 @@ class Connection:
             raw.close()
 
     def _begin(self, call: Call, latest: float = math.inf) -> None:
-        self._late = False
+        self._timed_out = False
         if self._closing or call.cancelled:
             raise StatementInterruptedError
         self._call = call
         self._deadline = min(call.deadline, latest)
 
-    def _should_stop(self) -> bool:
+    def _should_interrupt(self) -> bool:
         """Return whether SQLite should interrupt the current call.
 
         Never true outside a call, so that the outcome of a commit or rollback is always known.
@@ -264,13 +264,13 @@ class Connection:
         call = self._call
         if call is None:
             return False
-        self._late = time.monotonic() >= self._deadline
-        return self._late or self._closing or call.cancelled
+        self._timed_out = time.monotonic() >= self._deadline
+        return self._timed_out or self._closing or call.cancelled
 
-    def _explain(self, error: Exception, call: Call) -> Exception:
+    def _translate_error(self, error: Exception, call: Call) -> Exception:
         if isinstance(error, sqlite3.OperationalError):
             # Check the timeout first: a queued caller is also cancelled at its deadline.
-            if self._late:
+            if self._timed_out:
                 return DatabaseLimitError(
                     "a database statement was interrupted",
                     why=f"the statement timed out after {call.within:g} s",
@@ -279,11 +279,11 @@ class Connection:
                 )
             if self._closing or call.cancelled:
                 return StatementInterruptedError()
-        if is_damage(error):
+        if is_corruption(error):
             self.damaged = True
         return map_error(error, self._path, read_only=self._read_only)
 
-    def _leave_transaction(self) -> None:
+    def _roll_back_if_open(self) -> None:
         raw = self._raw
         if raw is None or not raw.in_transaction:
             return

@@ -15,18 +15,18 @@ import trio
 from novacron.component import HEALTHY, Health, HealthDepth, HealthState
 from novacron.database.engine import COMPONENT, HEARTBEAT, Dependencies, Engine
 from novacron.database.schema import revisions
-from novacron.database.sqlite.backup import make_backup, prune_backups
-from novacron.database.sqlite.errors import damaged
+from novacron.database.sqlite.backup import create_backup, prune_backups
+from novacron.database.sqlite.errors import corrupt_error
 from novacron.database.sqlite.files import file_id, suspect_marker
-from novacron.database.sqlite.schema import fill, upgrade
-from novacron.database.sqlite.startup import Opening, Plan, file_errors, open_database
+from novacron.database.sqlite.schema import initialize, upgrade
+from novacron.database.sqlite.startup import OpenOptions, OpenResult, file_errors, open_database
 from novacron.database.sqlite.store import SqliteStore
 from novacron.database.store import DatabaseCorruptError, DatabaseLimitError
 from novacron.errors import DatabaseError
 
 logger = logging.getLogger("novacron.database")
 
-BACKGROUND_CHECK_SECONDS = 3600.0
+BACKGROUND_CHECK_TIMEOUT_SECONDS = 3600.0
 """Enough to check 180 GB on a slow disk (50 MB/s)."""
 
 
@@ -39,7 +39,7 @@ class SqliteEngine(Engine[SqliteStore]):
         self._losses: list[str] = []
 
     async def open(self, nursery: trio.Nursery) -> SqliteStore:
-        plan = Plan(
+        plan = OpenOptions(
             path=self._path,
             data=self._dependencies.data,
             node_id=self._dependencies.identity.node_id,
@@ -78,7 +78,7 @@ class SqliteEngine(Engine[SqliteStore]):
             self._suspect = self._suspect or store.damaged
             await store.close()
             if self._suspect:
-                await trio.to_thread.run_sync(_note_suspicion, store.path)
+                await trio.to_thread.run_sync(_mark_suspect, store.path)
 
     async def health(self, store: SqliteStore, depth: HealthDepth) -> Health:
         """Check the database's health; data lost at boot keeps it degraded until the node exits."""
@@ -103,7 +103,7 @@ class SqliteEngine(Engine[SqliteStore]):
                     HealthState.UNHEALTHY,
                     f"the database {store.path} was moved, deleted or replaced while the node is running, and writes still go to the original file; stop the node, put that file back, and start the node",
                 )
-            await self._beat(store, seconds)
+            await self._probe_heartbeat(store, seconds)
             details: dict[str, Any] = {"seconds": round(time.perf_counter() - started, 6)}
             if depth is HealthDepth.FULL:
                 return await self._check_pages(store, seconds - details["seconds"], details)
@@ -132,13 +132,15 @@ class SqliteEngine(Engine[SqliteStore]):
     def describe(self, store: SqliteStore) -> Mapping[str, Any]:
         return {"path": str(store.path)}
 
-    async def _migrate(self, plan: Plan, opening: Opening) -> Opening:
+    async def _migrate(self, plan: OpenOptions, opening: OpenResult) -> OpenResult:
         """Back up the database, record the undo step, migrate the schema and reopen."""
         current, newest = opening.state.revision, revisions()[-1]
         try:
-            self._report(f"migrating the database from version {current or 'none'} to {newest}")
+            self._report_progress(
+                f"migrating the database from version {current or 'none'} to {newest}"
+            )
             if current is not None:
-                back_up = partial(make_backup, progress=self._report_from_thread)
+                back_up = partial(create_backup, progress=self._report_from_thread)
                 with file_errors(plan.path):
                     backup = await trio.to_thread.run_sync(
                         back_up, opening.reader, plan.path, current
@@ -159,18 +161,18 @@ class SqliteEngine(Engine[SqliteStore]):
         )
         return migrated
 
-    def _upgrade_and_open(self, plan: Plan, current: str | None) -> Opening:
+    def _upgrade_and_open(self, plan: OpenOptions, current: str | None) -> OpenResult:
         if current is None:
-            fill(plan.path, plan.node_id)
+            initialize(plan.path, plan.node_id)
             return open_database(plan)
         upgrade(plan.path)
         # Always keep the latest backup: it is needed to roll back this boot.
         prune_backups(plan.path, max(1, self._settings.backups))
         return open_database(plan)
 
-    async def _beat(self, store: SqliteStore, seconds: float) -> None:
+    async def _probe_heartbeat(self, store: SqliteStore, seconds: float) -> None:
         """Write the heartbeat row and read it back to prove that the database works."""
-        beat = self._heartbeat()
+        beat = self._heartbeat_parameters()
         await store.execute(HEARTBEAT, beat, within=seconds)
         read = "SELECT boot_id FROM node_heartbeat WHERE node_id = :node_id"
         if await store.fetch_one(read, beat, within=seconds) != (beat["boot_id"],):
@@ -183,16 +185,16 @@ class SqliteEngine(Engine[SqliteStore]):
 
     async def _check_in_background(self, store: SqliteStore) -> None:
         """Check all pages while serving; corruption fails the component, whose restart repairs it."""
-        findings = await store.check(within=BACKGROUND_CHECK_SECONDS)
+        findings = await store.check(within=BACKGROUND_CHECK_TIMEOUT_SECONDS)
         if findings:
             self._suspect = True
-            raise damaged(store.path, "; ".join(findings[:3]))
+            raise corrupt_error(store.path, "; ".join(findings[:3]))
 
     def _report_from_thread(self, message: str) -> None:
-        trio.from_thread.run_sync(self._report, message)
+        trio.from_thread.run_sync(self._report_progress, message)
 
 
-def _note_suspicion(path: Path) -> None:
+def _mark_suspect(path: Path) -> None:
     # If the disk is full, this process still remembers, and a new one runs its own check.
     with contextlib.suppress(OSError):
         suspect_marker(path).touch(mode=0o600)

@@ -16,7 +16,7 @@ from novacron.database.store import (
     DatabaseLimitError,
     DatabaseTransientError,
     DatabaseUnavailableError,
-    bad_statement,
+    bad_statement_error,
 )
 from novacron.errors import DatabaseError
 from novacron.units import KIB
@@ -29,10 +29,10 @@ _CONFLICTS = frozenset(
         sqlite3.SQLITE_CONSTRAINT_FOREIGNKEY,
     )
 )
-FULL_BYTES = 64 * KIB
+MIN_FREE_BYTES = 64 * KIB
 """With less free space, a failed write counts as a full disk: twice a WAL index allocation."""
 
-DAMAGE = frozenset((sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_FORMAT))
+CORRUPTION_CODES = frozenset((sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_FORMAT))
 """Primary result codes that mean corruption, whatever the statement."""
 
 
@@ -46,14 +46,14 @@ def is_busy(error: sqlite3.Error) -> bool:
     return primary_code(error) in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
 
 
-def is_damage(error: Exception) -> bool:
+def is_corruption(error: Exception) -> bool:
     """Return whether *error*, raised in normal operation, means that the file is corrupt.
 
     Invalid UTF-8 counts: NovaCron writes only UTF-8, and the driver reports it without a result
     code.
     """
     if isinstance(error, sqlite3.Error) and hasattr(error, "sqlite_errorcode"):
-        return primary_code(error) in DAMAGE
+        return primary_code(error) in CORRUPTION_CODES
     return isinstance(error, UnicodeDecodeError) or (
         isinstance(error, sqlite3.OperationalError) and str(error).startswith("Could not decode")
     )
@@ -66,8 +66,8 @@ def map_error(error: Exception, path: Path, *, read_only: bool = False) -> Datab
     """
     if isinstance(error, sqlite3.Error) and hasattr(error, "sqlite_errorcode"):
         return _map_code(error, path, read_only)
-    if is_damage(error):
-        return damaged(path, "the file contains invalid UTF-8 text")
+    if is_corruption(error):
+        return corrupt_error(path, "the file contains invalid UTF-8 text")
     if isinstance(error, MemoryError):
         return DatabaseLimitError(
             "a value or a result is too large for the database",
@@ -76,7 +76,7 @@ def map_error(error: Exception, path: Path, *, read_only: bool = False) -> Datab
         )
     # Raised by the driver before SQLite ran: a parameter is missing, or has an unsupported type or
     # size.
-    return bad_statement(str(error))
+    return bad_statement_error(str(error))
 
 
 @contextmanager
@@ -88,13 +88,13 @@ def mapped_errors(path: Path) -> Iterator[None]:
         raise map_error(error, path) from error
 
 
-def _is_full(directory: Path) -> bool:
+def _is_disk_full(directory: Path) -> bool:
     """Return whether the file system is full, which SQLite may report as an I/O error."""
     try:
         place = os.statvfs(directory)
     except OSError:
         return False
-    return place.f_bavail * place.f_frsize < FULL_BYTES
+    return place.f_bavail * place.f_frsize < MIN_FREE_BYTES
 
 
 def _map_code(error: sqlite3.Error, path: Path, read_only: bool) -> DatabaseError:
@@ -107,15 +107,15 @@ def _map_code(error: sqlite3.Error, path: Path, read_only: bool) -> DatabaseErro
             remedy=f"find that process with “fuser {path}” and stop it, or raise the timeout",
             key="database.busy_timeout",
         )
-    if code == sqlite3.SQLITE_FULL or (code == sqlite3.SQLITE_IOERR and _is_full(path.parent)):
+    if code == sqlite3.SQLITE_FULL or (code == sqlite3.SQLITE_IOERR and _is_disk_full(path.parent)):
         return DatabaseFullError(
             f"the database {path} cannot grow",
             why="no space left on the file system, or quota exceeded; the change was rolled back",
             remedy=f"free up space under {path.parent}, or move the file and set database.path",
             key="database.path",
         )
-    if code in DAMAGE:
-        return damaged(path, why)
+    if code in CORRUPTION_CODES:
+        return corrupt_error(path, why)
     if code == sqlite3.SQLITE_READONLY:
         if read_only:
             return DatabaseInvalidError(
@@ -157,10 +157,10 @@ def _map_code(error: sqlite3.Error, path: Path, read_only: bool) -> DatabaseErro
         )
     if code == sqlite3.SQLITE_SCHEMA:
         return DatabaseTransientError("the schema changed while a statement ran", why=why)
-    return bad_statement(why)
+    return bad_statement_error(why)
 
 
-def damaged(path: Path, why: str) -> DatabaseCorruptError:
+def corrupt_error(path: Path, why: str) -> DatabaseCorruptError:
     return DatabaseCorruptError(
         f"the database {path} is corrupt",
         why=why,

@@ -19,7 +19,7 @@ def side_files(path: Path) -> tuple[Path, Path]:
     return Path(f"{path}-wal"), Path(f"{path}-shm")
 
 
-def replacement(path: Path) -> Path:
+def replacement_path(path: Path) -> Path:
     """Return the staging path of a complete, durable file that is about to replace *path*."""
     return path.with_name(f".{path.name}.replacement")
 
@@ -41,15 +41,15 @@ def file_id(path: Path) -> tuple[int, int] | None:
     return status.st_dev, status.st_ino
 
 
-def log_size(path: Path) -> int:
+def wal_size_bytes(path: Path) -> int:
     try:
         return os.stat(f"{path}-wal").st_size
     except FileNotFoundError:
         return 0
 
 
-def total_size(path: Path) -> int:
-    return path.stat().st_size + log_size(path)
+def total_size_bytes(path: Path) -> int:
+    return path.stat().st_size + wal_size_bytes(path)
 
 
 def create_private(path: Path) -> None:

@@ -13,7 +13,7 @@ import trio
 
 from novacron.data_directory import DataDirectory
 from novacron.database.sqlite.connection import open_writer, transaction
-from novacron.database.sqlite.errors import is_damage, map_error
+from novacron.database.sqlite.errors import is_corruption, map_error
 from novacron.database.sqlite.files import create_private, side_files
 from novacron.database.store import DatabaseSchemaError, DatabaseUnavailableError, closed_on_error
 from novacron.durable import fsync_directory
@@ -39,7 +39,7 @@ class HostFile:
         self.path = path
         self._data = data
         self._raw: sqlite3.Connection | None = None
-        self._turn = trio.Lock()
+        self._call_lock = trio.Lock()
 
     async def open(self) -> list[str]:
         """Create or open the file, and return warnings for the operator.
@@ -52,13 +52,13 @@ class HostFile:
     async def close(self) -> None:
         """Close the file. Idempotent."""
         with trio.CancelScope(shield=True):
-            async with self._turn:
+            async with self._call_lock:
                 raw, self._raw = self._raw, None
                 if raw is not None:
                     await trio.to_thread.run_sync(raw.close)
 
     async def _call(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        async with self._turn:
+        async with self._call_lock:
             raw = self._raw
             if raw is None:
                 raise DatabaseUnavailableError(
@@ -85,13 +85,13 @@ class HostFile:
 
         def erase(raw: sqlite3.Connection) -> None:
             raw.executescript("VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
-            self._copy(raw)
+            self._refresh_backup(raw)
 
         await self._call(erase)
 
     # --- In a worker thread ----------------------------------------------------------------------
 
-    def _restored(self, raw: sqlite3.Connection) -> None:
+    def _after_recovery(self, raw: sqlite3.Connection) -> None:
         """Hook called after a corrupt file was replaced with its backup or an empty file."""
 
     def _open(self) -> list[str]:
@@ -101,17 +101,17 @@ class HostFile:
             if not self.path.exists():
                 create_private(self.path)
                 fsync_directory(self.path.parent)
-            self._raw = self._prepared()
+            self._raw = self._open_and_check()
         except (sqlite3.Error, OSError, UnicodeError) as error:
-            if not is_damage(error):
+            if not is_corruption(error):
                 raise map_error(error, self.path) from error
-            notices.append(self._replace_damaged())
-            self._raw = self._prepared()
-            self._restored(self._raw)
-        self._copy(self._raw)
+            notices.append(self._replace_corrupt())
+            self._raw = self._open_and_check()
+            self._after_recovery(self._raw)
+        self._refresh_backup(self._raw)
         return notices
 
-    def _prepared(self) -> sqlite3.Connection:
+    def _open_and_check(self) -> sqlite3.Connection:
         with closed_on_error(open_writer(self.path)) as raw:
             (version,) = raw.execute("PRAGMA user_version").fetchone()
             if version > self.VERSION:
@@ -133,7 +133,7 @@ class HostFile:
     def _backup(self) -> Path:
         return self.path.with_suffix(".backup")
 
-    def _copy(self, raw: sqlite3.Connection) -> None:
+    def _refresh_backup(self, raw: sqlite3.Connection) -> None:
         """Refresh the backup that is used to recover from corruption; failures are ignored."""
         temporary = self._backup.with_suffix(".new")
         with contextlib.suppress(sqlite3.Error, OSError):
@@ -143,7 +143,7 @@ class HostFile:
                 raw.backup(copy)
             os.replace(temporary, self._backup)
 
-    def _replace_damaged(self) -> str:
+    def _replace_corrupt(self) -> str:
         kept = self._data.quarantine(self.path)
         for part in side_files(self.path):
             with contextlib.suppress(FileNotFoundError):

@@ -18,22 +18,26 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from novacron.data_directory import DataDirectory
-from novacron.database.sqlite.errors import DAMAGE, damaged, map_error, primary_code
+from novacron.database.sqlite.errors import CORRUPTION_CODES, corrupt_error, map_error, primary_code
 from novacron.database.sqlite.files import (
     SQLITE_MAGIC,
-    log_size,
     rename_durably,
     side_files,
     stamped_name,
+    wal_size_bytes,
 )
 from novacron.database.store import DatabaseCorruptError
 from novacron.durable import fsync_directory
 
 _HEADER_BYTES = 100
-_DAMAGE_AT_BOOT = DAMAGE | {sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_MISMATCH}
+_CORRUPTION_AT_BOOT = CORRUPTION_CODES | {
+    sqlite3.SQLITE_ERROR,
+    sqlite3.SQLITE_TOOBIG,
+    sqlite3.SQLITE_MISMATCH,
+}
 
 
-def is_damage_at_open(error: Exception) -> bool:
+def is_corruption_at_open(error: Exception) -> bool:
     """Return whether *error*, raised while opening a database, means that it is corrupt.
 
     The boot's statements are constant and correct, so even “no such table” and invalid UTF-8 (which
@@ -44,17 +48,17 @@ def is_damage_at_open(error: Exception) -> bool:
         return True
     if not isinstance(error, sqlite3.Error):
         return False
-    return not hasattr(error, "sqlite_errorcode") or primary_code(error) in _DAMAGE_AT_BOOT
+    return not hasattr(error, "sqlite_errorcode") or primary_code(error) in _CORRUPTION_AT_BOOT
 
 
 @contextmanager
-def explained(path: Path) -> Iterator[None]:
+def errors_as_corruption(path: Path) -> Iterator[None]:
     """Map SQLite errors in a block whose statements can fail only if *path* is corrupt."""
     try:
         yield
     except (sqlite3.Error, UnicodeDecodeError) as error:
         mapped = map_error(error, path)
-        if is_damage_at_open(error) and not isinstance(mapped, DatabaseCorruptError):
+        if is_corruption_at_open(error) and not isinstance(mapped, DatabaseCorruptError):
             mapped = DatabaseCorruptError(
                 f"the database {path} is corrupt",
                 why=f"SQLite reported “{error}”",
@@ -75,19 +79,21 @@ def check_header(path: Path) -> None:
         header = file.read(_HEADER_BYTES)
         size = os.fstat(file.fileno()).st_size
     if not header:
-        raise damaged(path, "the file is empty")
+        raise corrupt_error(path, "the file is empty")
     if len(header) < _HEADER_BYTES:
-        raise damaged(path, f"the file is truncated to {len(header)} bytes")
+        raise corrupt_error(path, f"the file is truncated to {len(header)} bytes")
     if not header.startswith(SQLITE_MAGIC):
-        raise damaged(path, "the file is not a SQLite database")
+        raise corrupt_error(path, "the file is not a SQLite database")
     if header[18] not in (1, 2) or header[19] not in (1, 2):
-        raise damaged(path, "the file header has an unknown format version")
+        raise corrupt_error(path, "the file header has an unknown format version")
     page_size = int.from_bytes(header[16:18], "big")
     page_size = 65536 if page_size == 1 else page_size
-    if page_size and size % page_size and not log_size(path):
+    if page_size and size % page_size and not wal_size_bytes(path):
         # SQLite would silently pad the last page with zeros. With a WAL this is harmless: a crash
         # interrupted the file's growth, and the WAL holds the page.
-        raise damaged(path, f"the file is truncated: {size} bytes is not a multiple of {page_size}")
+        raise corrupt_error(
+            path, f"the file is truncated: {size} bytes is not a multiple of {page_size}"
+        )
 
 
 def check_pages(
@@ -125,10 +131,10 @@ def check_pages(
     finally:
         raw.set_progress_handler(None, 0)
     if findings:
-        raise damaged(path, "; ".join(" ".join(str(f).split()) for f in findings)[:300])
+        raise corrupt_error(path, "; ".join(" ".join(str(f).split()) for f in findings)[:300])
 
 
-def set_aside(path: Path, data: DataDirectory) -> Path:
+def quarantine_database(path: Path, data: DataDirectory) -> Path:
     """Move the database, its WAL and index to the quarantine; return their new directory.
 
     After a crash, :func:`finish_quarantine` completes the move. The database moves first, so a WAL
@@ -137,40 +143,40 @@ def set_aside(path: Path, data: DataDirectory) -> Path:
     Raises:
       OSError: A move failed; nothing was overwritten.
     """
-    box = _box(path)
+    box = _staging_directory(path)
     box.mkdir(mode=0o700, exist_ok=True)
     for source in (path, *side_files(path)):
         if os.path.lexists(source):
             os.rename(source, box / source.name)
     fsync_directory(box)
     fsync_directory(path.parent)
-    return _quarantine(box, data)
+    return _move_to_quarantine(box, data)
 
 
-def finish_set_aside(path: Path, data: DataDirectory) -> Path | None:
+def finish_quarantine(path: Path, data: DataDirectory) -> Path | None:
     """Complete an interrupted quarantine; return its directory, or None if there was none."""
-    box = _box(path)
+    box = _staging_directory(path)
     if not box.is_dir():
         return None
     if (box / path.name).exists():
         if path.exists():
             # A new database was put in place meanwhile; leave its WAL alone.
-            return _quarantine(box, data)
-        return set_aside(path, data)
+            return _move_to_quarantine(box, data)
+        return quarantine_database(path, data)
     if not any(box.iterdir()):
         box.rmdir()
         return None
-    return _quarantine(box, data)
+    return _move_to_quarantine(box, data)
 
 
-def set_orphans_aside(path: Path, data: DataDirectory) -> Path | None:
+def quarantine_orphans(path: Path, data: DataDirectory) -> Path | None:
     """Quarantine a WAL that has no database, so it is not replayed into a new one."""
     if path.exists() or not any(part.exists() for part in side_files(path)):
         return None
-    return set_aside(path, data)
+    return quarantine_database(path, data)
 
 
-def keep_copy(path: Path, data: DataDirectory) -> Path:
+def quarantine_copy(path: Path, data: DataDirectory) -> Path:
     """Copy the database and its side files to the quarantine; return the new directory.
 
     For a database that stays in use but has lost commits. Raises OSError if there is no space.
@@ -182,14 +188,14 @@ def keep_copy(path: Path, data: DataDirectory) -> Path:
     for source in (path, *side_files(path)):
         if source.exists():
             shutil.copyfile(source, box / source.name)
-    return _quarantine(box, data)
+    return _move_to_quarantine(box, data)
 
 
-def _box(path: Path) -> Path:
+def _staging_directory(path: Path) -> Path:
     return path.with_name(f"{path.name}.damaged")
 
 
-def _quarantine(box: Path, data: DataDirectory) -> Path:
+def _move_to_quarantine(box: Path, data: DataDirectory) -> Path:
     try:
         return data.quarantine(box)
     except OSError as error:

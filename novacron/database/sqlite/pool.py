@@ -21,10 +21,10 @@ import trio
 from novacron.database.sqlite.connection import Call, Connection, StatementInterruptedError
 from novacron.database.store import DatabaseLimitError
 
-MAX_GROUP = 64
+MAX_GROUP_WRITES = 64
 """Larger groups barely reduce the fsync cost per write, and delay the first write."""
 
-GROUP_SECONDS = 0.05
+MAX_GROUP_SECONDS = 0.05
 """The longest that a write waits for later writes in its group, excluding the fsync."""
 
 
@@ -84,7 +84,7 @@ class ConnectionPool:
 
         await trio.lowlevel.wait_task_rescheduled(abort)
 
-    def refuse_queued(self) -> None:
+    def abort_queued(self) -> None:
         with self._lock:
             while self._queue:
                 call = self._queue.popleft()
@@ -131,7 +131,7 @@ class ConnectionPool:
     def _serve(self, worker: _Worker) -> None:
         call: Call | None = None
         while call := call or worker.inbox.get():
-            done = self._perform(worker.connection, call)
+            done = self._run_batch(worker.connection, call)
             with self._lock:
                 call = self._queue.popleft() if self._queue else None
                 if call is None:
@@ -142,16 +142,16 @@ class ConnectionPool:
                 with contextlib.suppress(trio.RunFinishedError):
                     self._token.run_sync_soon(self._deliver)
 
-    def _perform(self, connection: Connection, first: Call) -> list[Call]:
+    def _run_batch(self, connection: Connection, first: Call) -> list[Call]:
         """Run *first* and the writes queued right behind it; return the finished calls."""
         calls, started = [first], time.monotonic()
-        until = started + GROUP_SECONDS
+        until = started + MAX_GROUP_SECONDS
         try:
             with self._lock:
-                grouped = first.joins and self._change_is_next()
+                grouped = first.groupable and self._is_write_next()
             if not grouped:
                 first.value = connection.run(first)
-            elif not connection.run_group(self._gather(calls, until), until):
+            elif not connection.run_group(self._take_writes(calls, until), until):
                 return self._requeue(calls)
         except Exception as error:
             for call in calls:
@@ -160,19 +160,19 @@ class ConnectionPool:
             call.seconds = time.monotonic() - started
         return calls
 
-    def _change_is_next(self) -> bool:
-        return bool(self._queue) and self._queue[0].joins
+    def _is_write_next(self) -> bool:
+        return bool(self._queue) and self._queue[0].groupable
 
-    def _gather(self, calls: list[Call], until: float) -> Iterator[Call]:
+    def _take_writes(self, calls: list[Call], until: float) -> Iterator[Call]:
         """Move queued writes to *calls* one at a time, so each can be cancelled until it runs.
 
         Later arrivals join the next group, so that the event loop works during the fsync.
         """
-        most = min(1 + len(self._queue), MAX_GROUP)
+        most = min(1 + len(self._queue), MAX_GROUP_WRITES)
         yield calls[0]
         while len(calls) < most and time.monotonic() < until:
             with self._lock:
-                if not self._change_is_next():
+                if not self._is_write_next():
                     return
                 calls.append(self._queue.popleft())
             yield calls[-1]
@@ -181,7 +181,7 @@ class ConnectionPool:
         """Requeue the calls of a rolled-back group to run singly; return the cancelled ones."""
         with self._lock:
             for call in calls:
-                call.joins = False
+                call.groupable = False
                 call.error = StatementInterruptedError() if call.cancelled else None
             self._queue.extendleft(call for call in reversed(calls) if not call.cancelled)
             return [call for call in calls if call.cancelled]

@@ -9,10 +9,10 @@ from contextlib import closing
 from pathlib import Path
 
 from novacron.database import schema
-from novacron.database.schema import PROBES, revisions, seal
+from novacron.database.schema import PROBES, owner_checksum, revisions
 from novacron.database.sqlite.connection import open_scratch, open_writer, transaction
-from novacron.database.sqlite.errors import damaged, mapped_errors
-from novacron.database.sqlite.integrity import explained
+from novacron.database.sqlite.errors import corrupt_error, mapped_errors
+from novacron.database.sqlite.integrity import errors_as_corruption
 from novacron.database.store import DatabaseSchemaError
 from novacron.record import Record
 from novacron.units import NodeId
@@ -46,15 +46,17 @@ def read_state(raw: sqlite3.Connection, path: Path) -> SchemaState:
                 remedy="set database.path to another file",
                 key="database.path",
             )
-        raise damaged(path, "the schema version table is missing")
+        raise corrupt_error(path, "the schema version table is missing")
     rows = raw.execute("SELECT version_num FROM alembic_version").fetchall()
     if not rows and stamp == 0 and "node_identity" not in tables:
         return SchemaState(None, None)
     revision = rows[0][0] if len(rows) == 1 else None
     if not isinstance(revision, str) or not revision.isascii() or not revision.isdigit():
-        raise damaged(path, "the schema version is unreadable")
+        raise corrupt_error(path, "the schema version is unreadable")
     if int(revision) != stamp:
-        raise damaged(path, f"the two copies of the schema version differ ({revision}, {stamp})")
+        raise corrupt_error(
+            path, f"the two copies of the schema version differ ({revision}, {stamp})"
+        )
     known = revisions()
     if revision not in known:
         raise DatabaseSchemaError(
@@ -71,7 +73,7 @@ def read_state(raw: sqlite3.Connection, path: Path) -> SchemaState:
             except sqlite3.OperationalError as error:
                 if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_ERROR:
                     raise
-                raise damaged(path, str(error)) from error
+                raise corrupt_error(path, str(error)) from error
     return SchemaState(revision, _read_owner(raw, path))
 
 
@@ -89,7 +91,7 @@ def apply_snapshot(raw: sqlite3.Connection, node_id: NodeId, created: float) -> 
     with transaction(raw):
         if raw.execute("SELECT count(*) FROM sqlite_schema").fetchone() == (0,):
             # Not executescript, which commits first.
-            for statement in _statements(script):
+            for statement in _split_statements(script):
                 raw.execute(statement)
             stamped = raw.execute("SELECT version_num FROM alembic_version").fetchone()
             if stamped == (revisions()[-1],):
@@ -99,7 +101,7 @@ def apply_snapshot(raw: sqlite3.Connection, node_id: NodeId, created: float) -> 
         return False
 
 
-def _statements(script: str) -> Iterator[str]:
+def _split_statements(script: str) -> Iterator[str]:
     pending = ""
     for line in script.splitlines(keepends=True):
         pending += line
@@ -125,15 +127,15 @@ def write_owner(raw: sqlite3.Connection, node_id: NodeId, created: float) -> Non
     raw.execute(
         "INSERT INTO node_identity (slot, node_id, created, seal)"
         " VALUES (1, :node_id, :created, :seal) ON CONFLICT DO NOTHING",
-        {"node_id": node_id, "created": created, "seal": seal(node_id, created)},
+        {"node_id": node_id, "created": created, "seal": owner_checksum(node_id, created)},
     )
 
 
 def change_owner(path: Path, node_id: NodeId, now: float) -> None:
     """Make *node_id* the owner of the copied database at *path*. Raises DatabaseError."""
-    with explained(path), closing(open_writer(path)) as raw:
+    with errors_as_corruption(path), closing(open_writer(path)) as raw:
         update = "UPDATE node_identity SET node_id = ?, created = ?, seal = ?"
-        raw.execute(update, (node_id, now, seal(node_id, now)))
+        raw.execute(update, (node_id, now, owner_checksum(node_id, now)))
 
 
 def _read_owner(raw: sqlite3.Connection, path: Path) -> NodeId | None:
@@ -141,12 +143,12 @@ def _read_owner(raw: sqlite3.Connection, path: Path) -> NodeId | None:
     if row is None:
         return None
     node_id, created, sealed = row
-    if sealed != seal(node_id, created):
-        raise damaged(path, "the owner record does not match its seal")
+    if sealed != owner_checksum(node_id, created):
+        raise corrupt_error(path, "the owner record does not match its seal")
     return NodeId(node_id)
 
 
-def fill(path: Path, node_id: NodeId, *, scratch: bool = False) -> None:
+def initialize(path: Path, node_id: NodeId, *, scratch: bool = False) -> None:
     """Create the latest schema in the empty database at *path*, owned by *node_id*.
 
     With *scratch*, the caller syncs the file before anything reads it. Raises DatabaseError,

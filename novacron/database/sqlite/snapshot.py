@@ -33,11 +33,11 @@ def sqlite_snapshot() -> str:
                 text for text in raw.iterdump() if text not in ("BEGIN TRANSACTION;", "COMMIT;")
             ]
             (stamp,) = raw.execute("PRAGMA user_version").fetchone()
-    texts = [_tidy(text) if text.startswith("CREATE ") else text for text in dump]
+    texts = [_normalize_whitespace(text) if text.startswith("CREATE ") else text for text in dump]
     return "\n".join([HEADER, *texts, f"PRAGMA user_version={stamp};", ""])
 
 
-def _tidy(definition: str) -> str:
+def _normalize_whitespace(definition: str) -> str:
     return "\n".join(line.replace("\t", "    ").rstrip() for line in definition.splitlines())
 
 

@@ -24,19 +24,30 @@ from novacron.data_directory import DataDirectory
 from novacron.database.schema import revisions
 from novacron.database.sqlite import integrity
 from novacron.database.sqlite.backup import backup_directory, newest_good_backup, prepare_copy
-from novacron.database.sqlite.connection import FIRST_READ, open_patiently, open_reader, open_writer
+from novacron.database.sqlite.connection import (
+    FIRST_READ,
+    open_reader,
+    open_with_retry,
+    open_writer,
+)
 from novacron.database.sqlite.errors import mapped_errors
 from novacron.database.sqlite.files import (
     file_id,
-    log_size,
     rename_durably,
-    replacement,
+    replacement_path,
     suspect_marker,
     sync_file,
     temporary_database,
-    total_size,
+    total_size_bytes,
+    wal_size_bytes,
 )
-from novacron.database.sqlite.schema import SchemaState, check_owner, fill, read_state, write_owner
+from novacron.database.sqlite.schema import (
+    SchemaState,
+    check_owner,
+    initialize,
+    read_state,
+    write_owner,
+)
 from novacron.database.sqlite.wal import count_lost_commits
 from novacron.database.store import (
     DatabaseCorruptError,
@@ -59,7 +70,7 @@ FOREGROUND_CHECK_BYTES = 4 * MIB
 """Larger databases (with their WAL) are checked in the background; this size takes 4 ms."""
 
 
-class Opening(Record):
+class OpenResult(Record):
     """The result of :func:`open_database`. The caller closes it."""
 
     reader: sqlite3.Connection
@@ -78,7 +89,7 @@ class Opening(Record):
             self.writer.close()
 
 
-class Plan(Record):
+class OpenOptions(Record):
     """The parameters of :func:`open_database`."""
 
     path: Path
@@ -92,7 +103,7 @@ class Plan(Record):
     progress: Callable[[str], None] | None = None
 
 
-def open_database(plan: Plan) -> Opening:
+def open_database(plan: OpenOptions) -> OpenResult:
     """Open the database, creating or repairing it if needed. Blocks.
 
     Raises:
@@ -102,10 +113,10 @@ def open_database(plan: Plan) -> Opening:
         return _open(plan)
 
 
-def _open(plan: Plan) -> Opening:
+def _open(plan: OpenOptions) -> OpenResult:
     path = plan.path
     make_directory(path.parent)
-    notices = _finish_earlier(plan)
+    notices = _recover_interrupted_boot(plan)
     created = False
     for _ in range(3):
         if not path.exists():
@@ -118,9 +129,9 @@ def _open(plan: Plan) -> Opening:
             opening = _inspect(plan, notices, skip_pages=created)
             break
         except (sqlite3.Error, DatabaseCorruptError, UnicodeDecodeError) as error:
-            if not integrity.is_damage_at_open(error):
+            if not integrity.is_corruption_at_open(error):
                 raise
-            notices.append(_replace_damaged(plan, error))
+            notices.append(_replace_corrupt(plan, error))
     else:
         raise DatabaseUnavailableError(
             f"the database {path} becomes corrupt as soon as it is written",
@@ -130,14 +141,14 @@ def _open(plan: Plan) -> Opening:
         )
     with closed_on_error(opening):
         suspect_marker(path).unlink(missing_ok=True)
-        if not _marker(path).exists():
-            _marker(path).touch(mode=0o600)
+        if not _created_marker(path).exists():
+            _created_marker(path).touch(mode=0o600)
             fsync_directory(path.parent)
         if opening.state.revision != revisions()[-1]:
             return opening
-        recovered = log_size(path) > 0
+        recovered = wal_size_bytes(path) > 0
         # Prove that the database is writable by taking the lock once; this needs no fsync.
-        writer = open_patiently(open_writer, path, "BEGIN IMMEDIATE; ROLLBACK", plan.busy_timeout)
+        writer = open_with_retry(open_writer, path, "BEGIN IMMEDIATE; ROLLBACK", plan.busy_timeout)
         with closed_on_error(writer):
             if recovered:
                 # After a crash, truncate the WAL so that a torn commit is never mistaken for a lost
@@ -148,15 +159,15 @@ def _open(plan: Plan) -> Opening:
             return opening._replace(writer=writer, file_id=file_id(path))
 
 
-def _inspect(plan: Plan, notices: list[str], *, skip_pages: bool) -> Opening:
+def _inspect(plan: OpenOptions, notices: list[str], *, skip_pages: bool) -> OpenResult:
     path = plan.path
     integrity.check_header(path)
-    reader = open_patiently(open_reader, path, FIRST_READ, plan.busy_timeout)
+    reader = open_with_retry(open_reader, path, FIRST_READ, plan.busy_timeout)
     with closed_on_error(reader):
         full = plan.check == "full"
         suspect = plan.thorough or suspect_marker(path).exists()
         unchecked = (suspect or plan.check != "off") and not skip_pages
-        if unchecked and (suspect or total_size(path) <= FOREGROUND_CHECK_BYTES):
+        if unchecked and (suspect or total_size_bytes(path) <= FOREGROUND_CHECK_BYTES):
             integrity.check_pages(reader, path, full=full, progress=plan.progress)
             unchecked = False
         state = read_state(reader, path)
@@ -166,24 +177,24 @@ def _inspect(plan: Plan, notices: list[str], *, skip_pages: bool) -> Opening:
             integrity.check_pages(reader, path, full=full, progress=plan.progress)
             unchecked = False
         if lost := count_lost_commits(path):
-            kept = integrity.keep_copy(path, plan.data)
+            kept = integrity.quarantine_copy(path, plan.data)
             notices.append(
                 f"the write-ahead log of the database {path} was corrupt: the last {lost} commits are lost. A copy of the file and its log as found is in {kept}"
             )
-    return Opening(reader, state, notices, unchecked)
+    return OpenResult(reader, state, notices, unchecked)
 
 
-def _finish_earlier(plan: Plan) -> list[str]:
+def _recover_interrupted_boot(plan: OpenOptions) -> list[str]:
     """Finish or clean up a repair that a killed boot left; return warnings for the operator."""
     path = plan.path
-    ready = replacement(path)
-    rests = (
-        integrity.finish_set_aside(path, plan.data),
-        integrity.set_orphans_aside(path, plan.data),
+    ready = replacement_path(path)
+    leftovers = (
+        integrity.finish_quarantine(path, plan.data),
+        integrity.quarantine_orphans(path, plan.data),
     )
     notices = [
         f"files left from a corrupt database were quarantined in {rest}"
-        for rest in rests
+        for rest in leftovers
         if rest is not None
     ]
     for name in os.listdir(path.parent):
@@ -192,7 +203,7 @@ def _finish_earlier(plan: Plan) -> list[str]:
         if name == ready.name and not path.exists():
             # It was completed before the corrupt file was moved away.
             rename_durably(ready, path)
-            if _marker(path).exists():
+            if _created_marker(path).exists():
                 notices.append(
                     f"the database {path} was corrupt; an interrupted boot quarantined it in {plan.data.quarantine_area}. It was replaced with a backup or, if there was none, an empty database"
                 )
@@ -201,7 +212,7 @@ def _finish_earlier(plan: Plan) -> list[str]:
     return notices
 
 
-def _replace_damaged(plan: Plan, error: Exception) -> str:
+def _replace_corrupt(plan: OpenOptions, error: Exception) -> str:
     """Quarantine a corrupt database, replace it, and return a warning for the operator.
 
     The replacement is completed first, so a full disk changes nothing, and the next boot can finish
@@ -217,7 +228,7 @@ def _replace_damaged(plan: Plan, error: Exception) -> str:
         why = "the file contains invalid UTF-8 text"
     backup = newest_good_backup(path, plan.node_id)
     if backup is None:
-        ready = _make_new(plan)
+        ready = _create_replacement(plan)
         # The replacement must be durable before the corrupt file is moved.
         fsync_directory(path.parent)
         how = "There was no good backup: the node started with an empty database"
@@ -225,7 +236,7 @@ def _replace_damaged(plan: Plan, error: Exception) -> str:
         ready = prepare_copy(backup, path)
         made = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(backup.stat().st_mtime))
         how = f"The backup {backup.name} of {made} was restored; later changes are missing"
-    kept = integrity.set_aside(path, plan.data)
+    kept = integrity.quarantine_database(path, plan.data)
     rename_durably(ready, path)
     return (
         f"the database {path} was corrupt ({why}) and was quarantined in {kept}. {how}; see the "
@@ -233,16 +244,16 @@ def _replace_damaged(plan: Plan, error: Exception) -> str:
     )
 
 
-def _create(plan: Plan, notices: list[str]) -> None:
+def _create(plan: OpenOptions, notices: list[str]) -> None:
     path = plan.path
-    if _marker(path).exists():
+    if _created_marker(path).exists():
         notices.append(
             f"the database {path} existed at an earlier boot but is missing; the node started with an empty one (backups: {backup_directory(path)})"
         )
-    rename_durably(_make_new(plan), path)
+    rename_durably(_create_replacement(plan), path)
 
 
-def _make_new(plan: Plan) -> Path:
+def _create_replacement(plan: OpenOptions) -> Path:
     """Create an empty database under the replacement name, and return that path.
 
     A crash thus never leaves a partial file under the real name. The caller syncs the directory.
@@ -250,15 +261,15 @@ def _make_new(plan: Plan) -> Path:
     path = plan.path
     with temporary_database(path.with_name(f".{path.name}.new")) as temporary:
         try:
-            fill(temporary, plan.node_id, scratch=True)
+            initialize(temporary, plan.node_id, scratch=True)
         except DatabaseFullError as error:
-            raise _full(path) from error
+            raise _disk_full_error(path) from error
         sync_file(temporary)
-        os.rename(temporary, replacement(path))
-    return replacement(path)
+        os.rename(temporary, replacement_path(path))
+    return replacement_path(path)
 
 
-def _marker(path: Path) -> Path:
+def _created_marker(path: Path) -> Path:
     """Return the path of the marker that shows a database existed, so its loss is noticed."""
     return path.with_name(f"{path.name}.created")
 
@@ -270,9 +281,9 @@ def file_errors(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            raise _full(path) from error
+            raise _disk_full_error(path) from error
         if error.errno == errno.EROFS:
-            raise _read_only(path) from error
+            raise _read_only_error(path) from error
         if link := dangling_link(path):
             raise DatabaseUnavailableError(
                 f"the database {path} cannot be opened",
@@ -283,7 +294,7 @@ def file_errors(path: Path) -> Iterator[None]:
         why = error.strerror or str(error)
         raise DatabaseUnavailableError(
             f"the database {path} cannot be opened",
-            why=f"{why}: {error.filename or path}; this process runs as {_user()}",
+            why=f"{why}: {error.filename or path}; this process runs as {_current_user_name()}",
             remedy="give this user read and write access to the file and its directory, "
             "or set database.path",
             key="database.path",
@@ -303,21 +314,21 @@ def _check_access(path: Path) -> None:
         if os.access(place, need, effective_ids=True):
             continue
         if os.statvfs(place).f_flag & os.ST_RDONLY:
-            raise _read_only(path)
+            raise _read_only_error(path)
         status = place.stat()
         raise DatabaseUnavailableError(
             f"the database {path} cannot be opened for writing",
             why=f"permission denied: {place} has mode {status.st_mode & 0o7777:04o} and belongs to "
-            f"{_name(status.st_uid)}; this process runs as {_user()}",
-            remedy=f"run “chown {_user()} {path}*”, or set database.path"
+            f"{_user_name(status.st_uid)}; this process runs as {_current_user_name()}",
+            remedy=f"run “chown {_current_user_name()} {path}*”, or set database.path"
             if place is path
             # Do not suggest chown: the directory may be shared, or even /.
-            else f"set database.path to a file in a directory that belongs to {_user()}",
+            else f"set database.path to a file in a directory that belongs to {_current_user_name()}",
             key="database.path",
         )
 
 
-def _full(path: Path) -> DatabaseFullError:
+def _disk_full_error(path: Path) -> DatabaseFullError:
     return DatabaseFullError(
         f"the database {path} cannot be created or repaired",
         why="no space left on the file system, or quota exceeded",
@@ -327,7 +338,7 @@ def _full(path: Path) -> DatabaseFullError:
     )
 
 
-def _read_only(path: Path) -> DatabaseUnavailableError:
+def _read_only_error(path: Path) -> DatabaseUnavailableError:
     return DatabaseUnavailableError(
         f"the database {path} cannot be written",
         why="the file system is mounted read-only",
@@ -336,11 +347,11 @@ def _read_only(path: Path) -> DatabaseUnavailableError:
     )
 
 
-def _user() -> str:
-    return _name(os.geteuid())
+def _current_user_name() -> str:
+    return _user_name(os.geteuid())
 
 
-def _name(uid: int) -> str:
+def _user_name(uid: int) -> str:
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:

@@ -10,19 +10,19 @@ from typing import TypeVar
 
 import trio
 
-from novacron.database.metrics import WAITING, Tally
+from novacron.database.metrics import WAITING, StatementCounter
 from novacron.database.sqlite.connection import Call, Connection, StatementInterruptedError
 from novacron.database.sqlite.pool import ConnectionPool
 from novacron.database.store import (
-    CLOSE_GRACE,
-    FETCH_LIMIT,
+    CLOSE_GRACE_SECONDS,
+    DEFAULT_MAX_ROWS,
     MAX_WAITING,
     Parameters,
     Row,
     StoreStatistics,
     busy_error,
     closed_error,
-    too_many_rows,
+    too_many_rows_error,
 )
 from novacron.errors import DatabaseError
 
@@ -53,7 +53,7 @@ class SqliteStore:
         self._reading = ConnectionPool(self._readers)
         self._closed = False
         self._closing = trio.Lock()
-        self._tally = Tally()
+        self._tally = StatementCounter()
 
     def adopt(self, *, writer: sqlite3.Connection, reader: sqlite3.Connection) -> None:
         """Take over the connections that the boot check opened, to avoid reopening them."""
@@ -70,14 +70,14 @@ class SqliteStore:
         sql: str,
         parameters: Parameters | None = None,
         *,
-        limit: int = FETCH_LIMIT,
+        limit: int = DEFAULT_MAX_ROWS,
         within: float | None = None,
     ) -> list[Row]:
         def work(raw: sqlite3.Connection) -> list[Row]:
             with closing(raw.execute(sql, parameters or {})) as cursor:
                 rows = cursor.fetchmany(limit + 1)
             if len(rows) > limit:
-                raise too_many_rows(limit)
+                raise too_many_rows_error(limit)
             return rows
 
         return await self._run(self._reading, work, within)
@@ -99,7 +99,7 @@ class SqliteStore:
             with closing(raw.execute(sql, parameters or {})) as cursor:
                 return max(cursor.rowcount, 0)
 
-        return await self._run(self._writing, work, within, joins=is_change(sql))
+        return await self._run(self._writing, work, within, groupable=is_row_write(sql))
 
     async def check(self, *, within: float | None = None) -> list[str]:
         rows = await self.fetch_all("PRAGMA quick_check(20)", within=within)
@@ -111,8 +111,8 @@ class SqliteStore:
 
     async def close(self) -> None:
         self._closed = True
-        self._reading.refuse_queued()
-        self._writing.refuse_queued()
+        self._reading.abort_queued()
+        self._writing.abort_queued()
         with trio.CancelScope(shield=True):
             if await self._close_when_idle():
                 return
@@ -123,7 +123,7 @@ class SqliteStore:
             await self._close_when_idle()
 
     async def _close_when_idle(self) -> bool:
-        with trio.move_on_after(CLOSE_GRACE) as scope:
+        with trio.move_on_after(CLOSE_GRACE_SECONDS) as scope:
             await self._reading.wait_idle()
             await self._writing.wait_idle()
         if scope.cancelled_caught:
@@ -144,30 +144,30 @@ class SqliteStore:
         work: Callable[[sqlite3.Connection], T],
         within: float | None,
         *,
-        joins: bool = False,
+        groupable: bool = False,
     ) -> T:
         if self._closed:
             raise closed_error()
-        call = Call(work, self._query_timeout if within is None else within, joins)
+        call = Call(work, self._query_timeout if within is None else within, groupable)
         try:
-            await (self._queue(pool, call) if pool.busy else pool.run(call))
+            await (self._run_queued(pool, call) if pool.busy else pool.run(call))
             if call.error is not None:
                 raise call.error
         except StatementInterruptedError as error:
             await trio.lowlevel.checkpoint_if_cancelled()
             raise closed_error() from error
         except DatabaseError as error:
-            self._tally.failed(error)
+            self._tally.record_error(error)
             raise
         finally:
             # Break the reference cycle through the traceback, which would keep large parameters
             # alive until the next garbage collection.
             call.error = None
-        self._tally.done("write" if pool is self._writing else "read", call.seconds)
+        self._tally.record_success("write" if pool is self._writing else "read", call.seconds)
         value: T = call.value
         return value
 
-    async def _queue(self, pool: ConnectionPool, call: Call) -> None:
+    async def _run_queued(self, pool: ConnectionPool, call: Call) -> None:
         """Run *call* on a busy pool, timing out its wait in the queue."""
         key = "database.query_timeout" if pool is self._writing else "database.readers"
         waiting = self._waiting
@@ -185,6 +185,6 @@ class SqliteStore:
         raise busy_error(f"no connection became free within {call.within:g} s", key)
 
 
-def is_change(sql: str) -> bool:
+def is_row_write(sql: str) -> bool:
     """Return whether *sql* is an INSERT, UPDATE or DELETE, which may share a transaction."""
     return sql.lstrip()[:6].upper() in {"INSERT", "UPDATE", "DELETE"}

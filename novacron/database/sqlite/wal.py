@@ -17,7 +17,7 @@ from pathlib import Path
 _HEADER = struct.Struct(">IIIIIIII")
 _FRAME = struct.Struct(">IIIIII")
 _MAGIC = (0x377F0682, 0x377F0683)
-_MXFRAME_OFFSET = 16
+_MXFRAME_OFFSET_BYTES = 16
 
 
 def count_lost_commits(database: Path) -> int:
@@ -36,8 +36,8 @@ def count_lost_commits(database: Path) -> int:
         magic, _version, page_size, _sequence, salt1, salt2, check1, check2 = _HEADER.unpack(header)
         intact = magic in _MAGIC and _checksum(header[:24], magic & 1 == 1) == (check1, check2)
         if not intact:
-            page_size = _page_size_of(database)
-        used = _recovered_frames(database) if intact else 0
+            page_size = _read_page_size(database)
+        used = _count_recovered_frames(database) if intact else 0
         commits: dict[tuple[int, int], int] = {}
         step = _FRAME.size + page_size
         position = _HEADER.size + used * step
@@ -60,17 +60,17 @@ def count_lost_commits(database: Path) -> int:
     return max(commits.values(), default=0)
 
 
-def _recovered_frames(database: Path) -> int:
+def _count_recovered_frames(database: Path) -> int:
     try:
         with open(f"{database}-shm", "rb") as index:
-            index.seek(_MXFRAME_OFFSET)
+            index.seek(_MXFRAME_OFFSET_BYTES)
             field = index.read(4)
     except FileNotFoundError:
         return 0
     return int(struct.unpack("=I", field)[0]) if len(field) == 4 else 0
 
 
-def _page_size_of(database: Path) -> int:
+def _read_page_size(database: Path) -> int:
     try:
         with open(database, "rb") as file:
             file.seek(16)

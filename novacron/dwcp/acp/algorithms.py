@@ -10,7 +10,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from novacron.environment.path import DATACENTER, HYBRID, INTERNET, LOSSY, NEAR_US, PathMeasure
+from novacron.environment.path import (
+    DATACENTER,
+    HYBRID,
+    INTERNET,
+    LOSSY_RATIO,
+    NEAR_RTT_US,
+    PathMeasure,
+)
 from novacron.record import Record
 
 SAME_HOST: Final = "same-host"
@@ -46,54 +53,54 @@ class PathClass(Record):
     why: str
 
 
-def choose(measure: PathMeasure | None, local: bool, policy: Policy) -> PathClass:
+def choose_for_path(measure: PathMeasure | None, local: bool, policy: Policy) -> PathClass:
     """Classify a path and choose its congestion control algorithm.
 
     Args:
       local: The peer's address belongs to this host.
     """
-    name, seen = _describe(measure, local)
+    name, summary = _describe_path(measure, local)
     if policy.setting != "auto":
-        return PathClass(name, policy.setting, f"{seen}; set by dwcp.amst.congestion")
-    congestion, why = _suited(name, short_and_clean(measure), policy)
-    return PathClass(name, congestion, f"{seen}; {why}" if why else seen)
+        return PathClass(name, policy.setting, f"{summary}; set by dwcp.amst.congestion")
+    congestion, why = _best_algorithm(name, is_short_and_clean(measure), policy)
+    return PathClass(name, congestion, f"{summary}; {why}" if why else summary)
 
 
-def _describe(measure: PathMeasure | None, local: bool) -> tuple[str, str]:
+def _describe_path(measure: PathMeasure | None, local: bool) -> tuple[str, str]:
     if local or (measure is not None and measure.same_host):
         return SAME_HOST, "on the same host"
     if measure is None or not measure.measured:
         return UNMEASURED, "the path has not been measured yet"
-    seen = f"RTT {milliseconds(measure.min_rtt_us)}"
+    summary = f"RTT {format_ms(measure.min_rtt_us)}"
     if measure.segments:
-        seen += f", {measure.loss:.2%} loss"
-    return MIXED if measure.mode == HYBRID else measure.mode or UNMEASURED, seen
+        summary += f", {measure.loss:.2%} loss"
+    return MIXED if measure.mode == HYBRID else measure.mode or UNMEASURED, summary
 
 
-def short_and_clean(measure: PathMeasure | None) -> bool | None:
+def is_short_and_clean(measure: PathMeasure | None) -> bool | None:
     """Return whether the path has low RTT and low loss, or None if it is unmeasured.
 
     DCTCP and CUBIC need both. The path's mode tolerates some loss and lags by its cool-down.
     """
     if measure is None or not measure.measured:
         return None
-    return measure.min_rtt_us < NEAR_US and measure.loss < LOSSY
+    return measure.min_rtt_us < NEAR_RTT_US and measure.loss < LOSSY_RATIO
 
 
-def _suited(name: str, short: bool | None, policy: Policy) -> tuple[str, str]:
+def _best_algorithm(name: str, short: bool | None, policy: Policy) -> tuple[str, str]:
     if name == SAME_HOST:
-        return _permitted(policy, CUBIC)
+        return _permitted_or_fallback(policy, CUBIC)
     if short or (short is None and policy.mode == DATACENTER):
         if not policy.dctcp:
-            return _permitted(policy, CUBIC, "dwcp.acp.dctcp is off")
+            return _permitted_or_fallback(policy, CUBIC, "dwcp.acp.dctcp is off")
         if policy.mode == INTERNET:
-            return _permitted(policy, CUBIC, "dctcp is not used in internet mode")
-        return _permitted(policy, DCTCP)
-    return _permitted(policy, BBR)
+            return _permitted_or_fallback(policy, CUBIC, "dctcp is not used in internet mode")
+        return _permitted_or_fallback(policy, DCTCP)
+    return _permitted_or_fallback(policy, BBR)
 
 
-def _permitted(policy: Policy, wanted: str, why: str = "") -> tuple[str, str]:
-    for name in (wanted, CUBIC):
+def _permitted_or_fallback(policy: Policy, preferred: str, why: str = "") -> tuple[str, str]:
+    for name in (preferred, CUBIC):
         if name in policy.permitted:
             return name, why
         reason = f"this process may not use {name}"
@@ -101,8 +108,8 @@ def _permitted(policy: Policy, wanted: str, why: str = "") -> tuple[str, str]:
     return "", why
 
 
-def confirm(
-    wanted: str, *, ecn: bool, rtt_us: float, measured: bool, policy: Policy
+def confirm_algorithm(
+    preferred: str, *, ecn: bool, rtt_us: float, measured: bool, policy: Policy
 ) -> tuple[str, str]:
     """Return the algorithm to use once connected, and the reason if it is not *preferred*.
 
@@ -113,27 +120,29 @@ def confirm(
       measured: The path is known to be a datacenter path, which one slow handshake on a busy host
         does not disprove.
     """
-    if wanted != DCTCP or policy.setting != "auto":
-        return wanted, ""
+    if preferred != DCTCP or policy.setting != "auto":
+        return preferred, ""
     if not ecn:
-        return _permitted(policy, CUBIC, "the peer did not negotiate ECN")
-    if not measured and rtt_us >= NEAR_US:
-        why = f"dctcp is not used on a wide-area path: the RTT is {milliseconds(rtt_us)}"
-        return _permitted(policy, BBR, why)
-    return wanted, ""
+        return _permitted_or_fallback(policy, CUBIC, "the peer did not negotiate ECN")
+    if not measured and rtt_us >= NEAR_RTT_US:
+        why = f"dctcp is not used on a wide-area path: the RTT is {format_ms(rtt_us)}"
+        return _permitted_or_fallback(policy, BBR, why)
+    return preferred, ""
 
 
-def accept(asked: str, own: PathClass, short: bool | None, policy: Policy) -> tuple[str, str]:
+def choose_for_accepted(
+    requested: str, own: PathClass, short: bool | None, policy: Policy
+) -> tuple[str, str]:
     """Return the algorithm for accepted connections, and the reason if it is not *requested*.
 
     *requested* is the peer's algorithm, empty if unknown. For *short*, see
     :func:`is_short_and_clean`.
     """
     if policy.setting != "auto":
-        return own.congestion, "set by dwcp.amst.congestion" if own.congestion != asked else ""
-    if asked not in CHOICES or asked == own.congestion:
+        return own.congestion, "set by dwcp.amst.congestion" if own.congestion != requested else ""
+    if requested not in CHOICES or requested == own.congestion:
         return own.congestion, ""
-    if asked == DCTCP:
+    if requested == DCTCP:
         if not policy.dctcp:
             return own.congestion, "dctcp requested, but dwcp.acp.dctcp is off"
         if own.name == SAME_HOST or short is False or policy.mode == INTERNET:
@@ -141,10 +150,10 @@ def accept(asked: str, own: PathClass, short: bool | None, policy: Policy) -> tu
                 own.congestion,
                 f"dctcp requested, but the path is not a datacenter path ({own.why})",
             )
-    if asked not in policy.permitted:
-        return own.congestion, f"{asked} requested, but this process may not use it"
-    return asked, ""
+    if requested not in policy.permitted:
+        return own.congestion, f"{requested} requested, but this process may not use it"
+    return requested, ""
 
 
-def milliseconds(microseconds: float) -> str:
+def format_ms(microseconds: float) -> str:
     return f"{microseconds / 1000:.3g} ms"

@@ -12,22 +12,22 @@ from typing import Any, Final, Protocol
 import trio
 
 from novacron.config.schema import AcpSettings
-from novacron.dwcp.acp.queue import QueueController, Sample, State, Verdict
+from novacron.dwcp.acp.queue import PacingDecision, QueueController, Sample, State
 from novacron.dwcp.link import StreamStatistics, Traffic
 
-INTERVAL: Final = 0.05
+INTERVAL_SECONDS: Final = 0.05
 """Sampling twice as often measures timer noise; half as often detects a queue late."""
 MANY_STREAMS: Final = 32
 """A link with more streams is sampled half as often, since each stream costs time."""
-IDLE_INTERVAL: Final = 0.25
-RESTS_AFTER: Final = 10.0
+IDLE_INTERVAL_SECONDS: Final = 0.25
+IDLE_RESET_SECONDS: Final = 10.0
 """Idle time after which the path's rate must be measured again."""
-SAME_PACE: Final = 0.01
+MIN_PACE_CHANGE_RATIO: Final = 0.01
 """Relative changes of the pacing rate below this are ignored."""
-UNKNOWN_RTT: Final = 0xFFFFFFFF
+UNKNOWN_RTT_US: Final = 0xFFFFFFFF
 """The kernel's value before it has measured a round trip."""
 LOSS_BASED: Final = "cubic"
-REGAINING: Final = ("reno", "bbr", "reno")
+REGAIN_ALGORITHMS: Final = ("reno", "bbr", "reno")
 """Algorithms to set in turn to regain a fair share of a contested path.
 
 BBR leaves a small window when other flows keep the queue full, from which CUBIC would need half a
@@ -36,9 +36,9 @@ when it starts; CUBIC would leave slow start at the first sign of delay.
 """
 
 
-REGAIN_AGAIN: Final = 0.2
+REGAIN_RETRY_SECONDS: Final = 0.2
 REGAIN_ROUND_TRIPS: Final = 3
-NOTHING: Final = Verdict(0, 0, loss_based=False, regain=False, binding=False)
+UNPACED: Final = PacingDecision(0, 0, loss_based=False, regain=False, binding=False)
 
 
 class PacedLink(Protocol):
@@ -47,12 +47,12 @@ class PacedLink(Protocol):
     transport: str
 
     @property
-    def sends(self) -> bool: ...
+    def is_sending(self) -> bool: ...
     def streams(self) -> list[StreamStatistics]: ...
-    def pace(self, bytes_per_second: int) -> None: ...
-    def senders(self, most: int) -> None: ...
-    def weigh(self, priority: int, weight: int) -> None: ...
-    def use_congestion(self, stream_id: int, name: str) -> str: ...
+    def set_pacing_rate(self, bytes_per_second: int) -> None: ...
+    def set_max_senders(self, count: int) -> None: ...
+    def set_weight(self, priority: int, weight: int) -> None: ...
+    def set_congestion(self, stream_id: int, name: str) -> str: ...
 
 
 class Pacer:
@@ -74,56 +74,56 @@ class Pacer:
         self._at = trio.current_time()
         self._sent_at = self._at
         self._acked: dict[int, int] = {}
-        self._applied = NOTHING
-        self._before: dict[int, str] = {}
+        self._applied = UNPACED
+        self._original_congestion: dict[int, str] = {}
         """The original congestion control of each stream that was switched, by stream id."""
         self._regain_at = 0.0
         """When slow start is next restarted."""
-        self.why_not = ""
+        self.switch_error = ""
         """Why a stream could not be switched to loss-based congestion control."""
         for traffic, weight in (
             (Traffic.STATE, settings.weights.state),
             (Traffic.MIGRATION, settings.weights.migration),
             (Traffic.BULK, settings.weights.bulk),
         ):
-            link.weigh(traffic, weight)
+            link.set_weight(traffic, weight)
 
     @property
     def binding(self) -> bool:
         """Whether pacing limits the link, so that more streams would not help."""
         return self._applied.binding
 
-    def observe(self) -> float:
+    def poll(self) -> float:
         """Sample the link, update its pacing and return the seconds until the next poll."""
         now = trio.current_time()
         if self.off or self._link.transport != "tcp":
-            self._apply(NOTHING, ())
-            return IDLE_INTERVAL
-        if not self._link.sends:
-            if self._acked and now - self._sent_at >= RESTS_AFTER:
-                self._controller.rest()
+            self._apply_decision(UNPACED, ())
+            return IDLE_INTERVAL_SECONDS
+        if not self._link.is_sending:
+            if self._acked and now - self._sent_at >= IDLE_RESET_SECONDS:
+                self._controller.reset()
                 self._acked = {}
-                self._apply(self._controller.verdict(), self._link.streams())
+                self._apply_decision(self._controller.decision(), self._link.streams())
             self._at = now
-            return IDLE_INTERVAL
+            return IDLE_INTERVAL_SECONDS
         streams = [s for s in self._link.streams() if s.mover == "tcp" and s.state != "greeting"]
         sample = self._sample(streams, now - self._at)
         self._at = self._sent_at = now
         if sample is not None:
-            self._apply(self._controller.observe(sample), streams)
-        return INTERVAL if len(streams) <= MANY_STREAMS else 2 * INTERVAL
+            self._apply_decision(self._controller.observe(sample), streams)
+        return INTERVAL_SECONDS if len(streams) <= MANY_STREAMS else 2 * INTERVAL_SECONDS
 
     def statistics(self) -> dict[str, Any]:
         controller = self._controller
         off = self.off or ("" if self._link.transport == "tcp" else "RDMA links are not paced")
         return {
             "state": str(State.OFF) if off else str(controller.state),
-            "why": off or (controller.history[-1].why if controller.history else self.why_not),
+            "why": off or (controller.history[-1].why if controller.history else self.switch_error),
             "fairness": self._fairness,
             "pace_bps": self._applied.pace_bps,
             "senders": self._applied.senders,
             "rtt_us": round(controller.rtt * 1e6),
-            "least_rtt_us": round(controller.least_rtt * 1e6),
+            "least_rtt_us": round(controller.min_rtt * 1e6),
             "target_us": round(controller.target * 1e6),
             "decisions": [
                 {
@@ -144,50 +144,56 @@ class Pacer:
         delivered = {s.id: s.acked_bytes - before.get(s.id, 0) for s in streams}
         moved = [s for s in streams if delivered[s.id] > 0 and s.rtt_us] or streams
         round_trips = sorted(s.rtt_us for s in moved)
-        least = [s.min_rtt_us for s in streams if 0 < s.min_rtt_us < UNKNOWN_RTT]
+        least = [s.min_rtt_us for s in streams if 0 < s.min_rtt_us < UNKNOWN_RTT_US]
         return Sample(
             seconds=seconds,
             delivered_bytes=sum(delivered.values()),
             smoothed_rtt=round_trips[len(round_trips) // 2] / 1e6 if round_trips else 0.0,
-            least_rtt=min(least, default=0) / 1e6,
+            min_rtt=min(least, default=0) / 1e6,
         )
 
-    def _apply(self, verdict: Verdict, streams: Sequence[StreamStatistics]) -> None:
+    def _apply_decision(self, verdict: PacingDecision, streams: Sequence[StreamStatistics]) -> None:
         applied = self._applied
         if verdict.senders != applied.senders:
-            self._link.senders(verdict.senders)
+            self._link.set_max_senders(verdict.senders)
         pace = verdict.pace_bps
         if (pace == 0) != (applied.pace_bps == 0) or abs(pace - applied.pace_bps) > (
-            SAME_PACE * applied.pace_bps
+            MIN_PACE_CHANGE_RATIO * applied.pace_bps
         ):
-            self._link.pace(pace)
+            self._link.set_pacing_rate(pace)
         else:
             verdict = verdict._replace(pace_bps=applied.pace_bps)
         if verdict.loss_based:
-            self._yield_to_loss(streams, REGAINING if verdict.regain else (LOSS_BASED,))
+            self._switch_to_loss_based(
+                streams, REGAIN_ALGORITHMS if verdict.regain else (LOSS_BASED,)
+            )
             if not verdict.regain:
                 self._regain_at = 0.0
-        elif self._before:
-            self._restore(streams)
+        elif self._original_congestion:
+            self._restore_congestion(streams)
         self._applied = verdict
 
-    def _yield_to_loss(self, streams: Sequence[StreamStatistics], names: tuple[str, ...]) -> None:
+    def _switch_to_loss_based(
+        self, streams: Sequence[StreamStatistics], names: tuple[str, ...]
+    ) -> None:
         now = trio.current_time()
         # A loss ends slow start, so restart it.
-        again = names == REGAINING and now >= self._regain_at
+        again = names == REGAIN_ALGORITHMS and now >= self._regain_at
         if again:
-            self._regain_at = now + max(REGAIN_AGAIN, REGAIN_ROUND_TRIPS * self._controller.rtt)
+            self._regain_at = now + max(
+                REGAIN_RETRY_SECONDS, REGAIN_ROUND_TRIPS * self._controller.rtt
+            )
         for stream in streams:
             if stream.congestion == "" or (stream.congestion == names[-1] and not again):
                 continue
-            if stream.id not in self._before:
-                self._before[stream.id] = stream.congestion
+            if stream.id not in self._original_congestion:
+                self._original_congestion[stream.id] = stream.congestion
             for name in names:
-                self.why_not = self._link.use_congestion(stream.id, name)
+                self.switch_error = self._link.set_congestion(stream.id, name)
 
-    def _restore(self, streams: Sequence[StreamStatistics]) -> None:
+    def _restore_congestion(self, streams: Sequence[StreamStatistics]) -> None:
         here = {stream.id for stream in streams}
-        for stream_id, name in self._before.items():
+        for stream_id, name in self._original_congestion.items():
             if stream_id in here:
-                self._link.use_congestion(stream_id, name)
-        self._before = {}
+                self._link.set_congestion(stream_id, name)
+        self._original_congestion = {}

@@ -20,92 +20,92 @@ from typing import Final
 
 from novacron.record import Record
 
-LEAST_TARGET: Final = 0.15
-MOST_TARGET: Final = 0.8
+MIN_TARGET_RTTS: Final = 0.15
+MAX_TARGET_RTTS: Final = 0.8
 """Bounds of the target queueing delay, in minimum RTTs, for fast and slow links. Both keep the
 smoothed RTT below twice the minimum."""
-MIDDLE_BPS: Final = 10e6
+MID_BYTES_PER_SECOND: Final = 10e6
 """The rate at which the target is half the minimum RTT."""
-TARGET_SLOPE: Final = 0.12
+TARGET_SLOPE_RTTS: Final = 0.12
 """Decrease of the target, in minimum RTTs, per e-fold increase of the rate. Of transfers that share
 a queue the faster one backs off first; a steeper slope converges sooner."""
-SHORTEST_PATH: Final = 0.001
+MIN_PACED_RTT_SECONDS: Final = 0.001
 """Links with a lower minimum RTT are not paced. Their samples are dominated by bursts and timer
 noise, and a rate that backed off would never recover (measured: half of a 200 Mbit/s, 0.4 ms path
 lost). ECN marking keeps queues short there."""
-TARGET_FLOOR: Final = 0.0025
+MIN_TARGET_SECONDS: Final = 0.0025
 """Smaller delays come from bursts and host timers, not from the path's queue."""
-RESPONSE: Final = 3
+RESPONSE_STEPS: Final = 3
 """Steps (an interval or an RTT, whichever is longer) in which a queue is corrected. Samples are up
 to two steps old, so a faster response would oscillate."""
-DEEPEST_CUT: Final = 0.4
+MAX_CUT_RATIO: Final = 0.4
 """Fraction of the rate, per interval."""
-STEEPEST_GROWTH: Final = 0.25
-GENTLE_GROWTH: Final = 0.01
+MAX_GROWTH_RATIO: Final = 0.25
+MIN_GROWTH_RATIO: Final = 0.01
 """Fraction of the rate, per interval, while the queue is below its target."""
-PATIENCE: Final = 5
+ACCELERATE_STEPS: Final = 5
 """Steps without a queue after which growth accelerates."""
-BINDING: Final = 0.85
+BINDING_RATIO: Final = 0.85
 """Ratio of delivery rate to pacing rate above which pacing is what limits the link."""
-HEADROOM: Final = 1.5
+HEADROOM_GAIN: Final = 1.5
 """Cap on the pacing rate as a multiple of the delivery rate, so that it can limit at once."""
-SLOW_SHARE: Final = 0.25
+SLOW_GAIN: Final = 0.25
 """Fraction of the rate in the initial slowdown, when a standing queue may hide the minimum RTT.
 Later slowdowns only need to drain this link's own queue."""
-DRAIN_SHARE: Final = 0.5
-CONTESTED: Final = 0.65
+DRAIN_GAIN: Final = 0.5
+CONTESTED_RATIO: Final = 0.65
 """If backing off cuts delivery to this fraction and the queue remains, other flows fill it."""
-ALONE_GETS: Final = 1.15
+SOLE_FLOW_RATIO: Final = 1.15
 """Minimum ratio of delivery rate to pacing rate while an uncontested queue drains."""
-YIELDED: Final = 0.8
+YIELDED_RATIO: Final = 0.8
 """The pacing rate must have fallen to this fraction; otherwise the path itself slowed down."""
-STAYS: Final = 0.7
+STANDING_QUEUE_RATIO: Final = 0.7
 """A queue that has shrunk below this fraction of its peak is already draining."""
-BEST_LASTS: Final = 20.0
-REGAINED: Final = 0.4
+BEST_RATE_DECAY_SECONDS: Final = 20.0
+REGAINED_RATIO: Final = 0.4
 """Fraction of the best rate at which regaining ends. Half is fair against one other flow, and
 samples lag by one RTT, in which the window doubles."""
-LONGEST_REGAIN: Final = 2.0
-FIRST_PROBE: Final = 4.0
-LAST_PROBE: Final = 15.0
+MAX_REGAIN_SECONDS: Final = 2.0
+MIN_PROBE_GAP_SECONDS: Final = 4.0
+MAX_PROBE_GAP_SECONDS: Final = 15.0
 """Bounds of the interval between probes for competing flows."""
-PROBE_SHARE: Final = 0.6
+PROBE_GAIN: Final = 0.6
 """Fraction of the rate that is sent during a probe."""
 PROBE_STEPS: Final = 4
-LONGEST_PROBE: Final = 1.0
-ALONE: Final = 0.75
+MAX_PROBE_SECONDS: Final = 1.0
+PROBE_DRAIN_RATIO: Final = 0.75
 """Fraction of the expected drain that a probe must see to rule out competing flows. With one other
 flow at the same rate it sees half."""
-FREE_AFTER: Final = 2.0
+UNBOUND_SECONDS: Final = 2.0
 """Time with no queue and delivery below the pacing rate after which more streams may help."""
-CALM: Final = 1.0
+CALM_SECONDS: Final = 1.0
 """Time without a queue after which competing flows are considered gone."""
-SHORTEST: Final = 0.001
-WEIGHT: Final = 0.4
+MIN_SAMPLE_SECONDS: Final = 0.001
+EWMA_WEIGHT: Final = 0.4
 """Weight of the newest sample in the smoothed delivery rate."""
-LONGEST_START: Final = 3.0
+MAX_STARTUP_SECONDS: Final = 3.0
 """Limit on start-up. A link that started among other flows may never see an empty queue."""
-LEAST_PACE: Final = 16 * 1024
+MIN_BYTES_PER_SECOND: Final = 16 * 1024
 """Below this, too few ACKs arrive to show that the queue has drained."""
-HISTORY: Final = 32
+MAX_HISTORY: Final = 32
 
-WINDOW: Final = 10.0
+RTT_WINDOW_SECONDS: Final = 10.0
 """How long the minimum RTT stays valid; paths change about this often."""
-BELIEVED: Final = 2 * WINDOW
-CONTESTED_BELIEVED: Final = 6 * WINDOW
-NEAR: Final = 1.3
+RTT_TTL_SECONDS: Final = 2 * RTT_WINDOW_SECONDS
+CONTESTED_RTT_TTL_SECONDS: Final = 6 * RTT_WINDOW_SECONDS
+NEAR_RTT_RATIO: Final = 1.3
 """The kernel's minimum RTT expires unless a smoothed RTT comes within this factor of it in time:
 other flows may keep the queue full for a while, but the route may also have changed."""
-SAME: Final = 1.05
+SAME_RTT_RATIO: Final = 1.05
 """An RTT within this factor of the minimum confirms that minimum."""
-LONGEST_DRAIN: Final = 0.5
-MOST_NOISE: Final = 0.003
+MAX_DRAIN_SECONDS: Final = 0.5
+MAX_NOISE_SECONDS: Final = 0.003
 """RTT above the kernel's minimum that is attributed to bursts and busy hosts, not to a queue.
 Backing off for it would never recover, and a queue under 5 ms is harmless (CoDel, RFC 8289, 4.4).
 """
 
 
-class LeastRtt:
+class MinRttFilter:
     """A windowed filter for the minimum RTT of a path.
 
     The value is the lowest smoothed RTT in the window, capped slightly above the kernel's minimum.
@@ -124,27 +124,27 @@ class LeastRtt:
     @property
     def value(self) -> float:
         smoothed = self._smoothed[0][1] if self._smoothed else 0.0
-        return min(self._kernel + MOST_NOISE, smoothed) if self._kernel else smoothed
+        return min(self._kernel + MAX_NOISE_SECONDS, smoothed) if self._kernel else smoothed
 
-    def take(self, now: float, smoothed: float, kernel: float, believed: float) -> None:
+    def add_sample(self, now: float, smoothed: float, kernel: float, ttl_seconds: float) -> None:
         """Add an RTT sample; *kernel* is the kernel's minimum RTT, or 0 if unknown."""
         while self._smoothed and self._smoothed[-1][1] >= smoothed:
             self._smoothed.pop()
         self._smoothed.append((now, smoothed))
         # The margin is for the slowdown that is due when the window ends.
-        while self._smoothed[0][0] < now - WINDOW - 2 * LONGEST_DRAIN:
+        while self._smoothed[0][0] < now - RTT_WINDOW_SECONDS - 2 * MAX_DRAIN_SECONDS:
             self._smoothed.popleft()
-        if kernel <= 0 or smoothed <= kernel * NEAR:
+        if kernel <= 0 or smoothed <= kernel * NEAR_RTT_RATIO:
             self._near_at = now
-        self._kernel = kernel if now - self._near_at <= believed else 0.0
-        if smoothed <= self.value * SAME:
+        self._kernel = kernel if now - self._near_at <= ttl_seconds else 0.0
+        if smoothed <= self.value * SAME_RTT_RATIO:
             self.seen_at = now
 
-    def touch(self, now: float) -> None:
+    def mark_measured(self, now: float) -> None:
         """Record that the minimum RTT was just measured again."""
         self.seen_at = now
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         self._smoothed.clear()
         self._kernel = 0.0
 
@@ -172,11 +172,11 @@ class Sample(Record):
     """Bytes acknowledged by TCP, including frame headers."""
     smoothed_rtt: float
     """The median over the streams that sent, in seconds; 0 if unknown."""
-    least_rtt: float
+    min_rtt: float
     """The lowest RTT that any stream has measured, in seconds."""
 
 
-class Verdict(Record):
+class PacingDecision(Record):
     pace_bps: int
     """Bytes per second over all streams; 0 for no limit."""
     senders: int
@@ -189,7 +189,7 @@ class Verdict(Record):
     """Pacing or competition limits the link, so more streams would not help."""
 
 
-class Change(Record):
+class StateChange(Record):
     at: float
     """Seconds since the link began to send."""
     state: State
@@ -208,12 +208,12 @@ class QueueController:
     def __init__(self, fairness: str) -> None:
         self._fairness = fairness
         self.state = State.OFF if fairness == "greedy" else State.START
-        self.history: deque[Change] = deque(maxlen=HISTORY)
+        self.history: deque[StateChange] = deque(maxlen=MAX_HISTORY)
         self.rtt = 0.0
         self.target = 0.0
         """Seconds of queueing delay."""
         self._now = 0.0
-        self._least = LeastRtt()
+        self._min_rtt = MinRttFilter()
         self._shrinks = False
         """The queue shrank in the last interval."""
         self._step = 0.0
@@ -222,7 +222,7 @@ class QueueController:
         """The delivery rate of the last interval, in bytes per second."""
         self._rate = 0.0
         """The smoothed delivery rate; the path's capacity while there are no competing flows."""
-        self._share = 0.0
+        self._base_rate = 0.0
         """The rate from which the pacing rate is derived."""
         self._pace = 0.0
         self._paces: deque[tuple[float, float]] = deque(maxlen=64)
@@ -237,7 +237,7 @@ class QueueController:
         self._until = 0.0
         """When the current timed state ends."""
         self._episode: _Episode | None = None
-        self._probe_every = FIRST_PROBE
+        self._probe_every = MIN_PROBE_GAP_SECONDS
         self._probe_at = 0.0
         self._best = 0.0
         """The best recent delivery rate, in bytes per second."""
@@ -248,242 +248,259 @@ class QueueController:
         """When competition last ended. If it resumes soon (a flow that empties a short queue on
         each loss), the next probe is delayed."""
         self._left_rate = 0.0
-        self._look_at = 0.0
-        self._look: tuple[float, float] | None = None
+        self._baseline_at = 0.0
+        self._baseline: tuple[float, float] | None = None
         """The time and queueing delay at which the probe took effect."""
 
     @property
-    def least_rtt(self) -> float:
+    def min_rtt(self) -> float:
         """The minimum RTT in seconds; 0 before the first sample."""
-        return self._least.value
+        return self._min_rtt.value
 
     @property
     def queue(self) -> float:
         """The current queueing delay in seconds."""
-        return max(0.0, self.rtt - self._least.value)
+        return max(0.0, self.rtt - self._min_rtt.value)
 
-    def observe(self, sample: Sample) -> Verdict:
+    def observe(self, sample: Sample) -> PacingDecision:
         self._now += sample.seconds
-        if self.state is State.OFF or sample.smoothed_rtt <= 0 or sample.seconds < SHORTEST:
-            return self.verdict()
-        self._measure(sample)
-        if 0 < sample.least_rtt < SHORTEST_PATH:
-            self._leave_alone()
-            return self.verdict()
+        if (
+            self.state is State.OFF
+            or sample.smoothed_rtt <= 0
+            or sample.seconds < MIN_SAMPLE_SECONDS
+        ):
+            return self.decision()
+        self._update_estimates(sample)
+        if 0 < sample.min_rtt < MIN_PACED_RTT_SECONDS:
+            self._disable_pacing()
+            return self.decision()
         match self.state:
             case State.START:
-                self._start()
+                self._step_startup()
             case State.SLOW:
-                self._slow()
+                self._step_slowdown()
             case State.HOLD:
-                self._hold(sample.seconds)
+                self._step_hold(sample.seconds)
             case State.CONTEST:
-                self._contest()
+                self._step_contest()
             case State.PROBE:
-                self._probe()
-        return self.verdict()
+                self._step_probe()
+        return self.decision()
 
-    def verdict(self) -> Verdict:
+    def decision(self) -> PacingDecision:
         contested = self.state in (State.CONTEST, State.PROBE)
         alone = contested and self._fairness == "transfer"
         paced = self.state in (State.HOLD, State.SLOW, State.PROBE)
-        return Verdict(
-            pace_bps=max(int(self._pace), LEAST_PACE) if paced else 0,
+        return PacingDecision(
+            pace_bps=max(int(self._pace), MIN_BYTES_PER_SECOND) if paced else 0,
             senders=1 if alone else 0,
             loss_based=alone,
             regain=alone and self._regain_until > self._now,
             binding=contested
             or self.state is State.SLOW
-            or (self.state is State.HOLD and self._free_for < FREE_AFTER),
+            or (self.state is State.HOLD and self._free_for < UNBOUND_SECONDS),
         )
 
-    def rest(self) -> None:
+    def reset(self) -> None:
         """Discard the rate and RTT estimates after an idle period."""
         if self.state in (State.OFF, State.START):
             return
-        self._least.forget()
-        self._rate = self._share = self._pace = 0.0
+        self._min_rtt.clear()
+        self._rate = self._base_rate = self._pace = 0.0
         self._over = 0
         self._began = self._now
-        self._enter(State.START, "the link was idle")
+        self._enter_state(State.START, "the link was idle")
 
-    def _leave_alone(self) -> None:
+    def _disable_pacing(self) -> None:
         if self.state is not State.START or not self.history:
             self._pace = 0.0
             self._began = self._now
-            self._enter(State.START, f"not paced: the minimum RTT is below {_ms(SHORTEST_PATH)}")
+            self._enter_state(
+                State.START,
+                f"not paced: the minimum RTT is below {_format_ms(MIN_PACED_RTT_SECONDS)}",
+            )
 
     # Measurement -------------------------------------------------------------------------------
 
-    def _measure(self, sample: Sample) -> None:
+    def _update_estimates(self, sample: Sample) -> None:
         contested = self.state in (State.CONTEST, State.PROBE)
         self._shrinks = sample.smoothed_rtt < self.rtt
         self.rtt = sample.smoothed_rtt
-        believed = CONTESTED_BELIEVED if contested else BELIEVED
-        self._least.take(self._now, sample.smoothed_rtt, sample.least_rtt, believed)
+        ttl_seconds = CONTESTED_RTT_TTL_SECONDS if contested else RTT_TTL_SECONDS
+        self._min_rtt.add_sample(self._now, sample.smoothed_rtt, sample.min_rtt, ttl_seconds)
         self._newest = sample.delivered_bytes / sample.seconds
-        self._rate += WEIGHT * (self._newest - self._rate) if self._rate else self._newest
+        self._rate += EWMA_WEIGHT * (self._newest - self._rate) if self._rate else self._newest
         if not contested:
-            self._best = max(self._rate, self._best * (1 - sample.seconds / BEST_LASTS))
-        self.target = target_delay(self._rate, self._least.value)
+            self._best = max(
+                self._rate, self._best * (1 - sample.seconds / BEST_RATE_DECAY_SECONDS)
+            )
+        self.target = target_delay(self._rate, self._min_rtt.value)
         self._step = max(sample.seconds, self.rtt)
         if self.queue > self.target:
             self._over += 1
         else:
             self._over = 0
-        self._empty_for = self._empty_for + sample.seconds if self._is_empty() else 0.0
+        self._empty_for = self._empty_for + sample.seconds if self._is_queue_empty() else 0.0
 
-    def _is_empty(self) -> bool:
+    def _is_queue_empty(self) -> bool:
         return self.queue < self.target / 2
 
-    def _binds(self) -> bool:
-        return self._rate >= BINDING * self._pace
+    def _is_pacing_limited(self) -> bool:
+        return self._rate >= BINDING_RATIO * self._pace
 
     # States ------------------------------------------------------------------------------------
 
-    def _start(self) -> None:
+    def _step_startup(self) -> None:
         # One interval above the target may be noise, unless it is far above.
         if self._over >= 2 or self.queue > 2 * self.target:
-            self._share = self._rate
-            why = f"queueing delay reached {_ms(self.queue)}: bottleneck rate found"
-        elif self._now - self._began >= LONGEST_START:
+            self._base_rate = self._rate
+            why = f"queueing delay reached {_format_ms(self.queue)}: bottleneck rate found"
+        elif self._now - self._began >= MAX_STARTUP_SECONDS:
             why = "no queue seen yet: slowing down to measure the minimum RTT"
         else:
             return
-        self._share = self._rate
-        self._slow_down(SLOW_SHARE, 4 * self._step, why)
+        self._base_rate = self._rate
+        self._slow_down(SLOW_GAIN, 4 * self._step, why)
 
     def _slow_down(self, share: float, seconds: float, why: str) -> None:
-        self._pace = self._share * share
-        self._until = self._now + min(seconds, LONGEST_DRAIN)
-        self._enter(State.SLOW, why)
+        self._pace = self._base_rate * share
+        self._until = self._now + min(seconds, MAX_DRAIN_SECONDS)
+        self._enter_state(State.SLOW, why)
 
-    def _slow(self) -> None:
+    def _step_slowdown(self) -> None:
         if self._now < self._until:
             return
-        self._least.touch(self._now)
-        self._rate = self._share  # the slowdown's delivery rate is not the path's
-        self._pace = self._share
+        self._min_rtt.mark_measured(self._now)
+        self._rate = self._base_rate  # the slowdown's delivery rate is not the path's
+        self._pace = self._base_rate
         self._empty_for = 0.0
         self._episode = None
-        self._enter(State.HOLD, f"the minimum RTT is {_ms(self._least.value)}")
+        self._enter_state(State.HOLD, f"the minimum RTT is {_format_ms(self._min_rtt.value)}")
 
-    def _hold(self, seconds: float) -> None:
-        free = self._is_empty() and not self._binds()
+    def _step_hold(self, seconds: float) -> None:
+        free = self._is_queue_empty() and not self._is_pacing_limited()
         self._free_for = self._free_for + seconds if free else 0.0
-        if self._contested():
+        if self._detect_competition():
             return
-        if self._now - self._least.seen_at >= WINDOW:
+        if self._now - self._min_rtt.seen_at >= RTT_WINDOW_SECONDS:
             self._slow_down(
-                DRAIN_SHARE,
+                DRAIN_GAIN,
                 self._step + 2 * self.queue + seconds,
                 "measuring the minimum RTT again",
             )
             return
         error = self.target - self.queue
-        change = max(error / (RESPONSE * self._step), -DEEPEST_CUT)
+        change = max(error / (RESPONSE_STEPS * self._step), -MAX_CUT_RATIO)
         if self._over:
             # With a queue, the delivery rate is this link's share of the path, unless the queue is
             # shrinking because the link under-sent, as in BBR's ProbeRTT (200 ms every 10 s).
-            if not (self._shrinks and self._newest < CONTESTED * self._pace_then()):
-                self._share += WEIGHT * (self._newest - self._share)
-        elif self._binds():
+            if not (self._shrinks and self._newest < CONTESTED_RATIO * self._pace_at_send()):
+                self._base_rate += EWMA_WEIGHT * (self._newest - self._base_rate)
+        elif self._is_pacing_limited():
             # Without a queue, a lower delivery rate may just be a briefly busy host, and a pacing
             # rate that followed it would not recover.
-            self._share = max(self._share, self._rate)
+            self._base_rate = max(self._base_rate, self._rate)
             waited = self._empty_for / self._step
-            change = max(change * max(1.0, waited - PATIENCE), GENTLE_GROWTH)
+            change = max(change * max(1.0, waited - ACCELERATE_STEPS), MIN_GROWTH_RATIO)
         else:
             # Something else limits the link; keep the pacing rate close to the delivery rate.
             change = 0.0
-            self._share = max(min(self._share, HEADROOM * self._best), LEAST_PACE)
-        self._pace = self._share * (1 + min(change, STEEPEST_GROWTH))
+            self._base_rate = max(
+                min(self._base_rate, HEADROOM_GAIN * self._best), MIN_BYTES_PER_SECOND
+            )
+        self._pace = self._base_rate * (1 + min(change, MAX_GROWTH_RATIO))
         self._paces.append((self._now, self._pace))
 
-    def _contested(self) -> bool:
+    def _detect_competition(self) -> bool:
         """Enter ``CONTEST`` and return True if backing off did not drain the queue."""
         if self._over == 0:
             self._episode = None
             return False
         if self._episode is None:
             # Against a flow that empties the queue on each loss, merge short episodes.
-            before = self._left_rate if self._now - self._left_at < 2 * LAST_PROBE else 0.0
+            before = (
+                self._left_rate if self._now - self._left_at < 2 * MAX_PROBE_GAP_SECONDS else 0.0
+            )
             self._episode = _Episode(max(self._rate, before))
         episode = self._episode
         episode.queue = max(episode.queue, self.queue)
-        if self._shrinks and self._newest > ALONE_GETS * self._pace_then():
+        if self._shrinks and self._newest > SOLE_FLOW_RATIO * self._pace_at_send():
             # Delivery exceeds sending: this link's own queue is draining at the path's rate.
             episode.rate, episode.followed_at = self._newest, inf
         elif (
-            self._rate >= CONTESTED * episode.rate
-            or self._pace_then() > YIELDED * episode.rate
-            or self.queue < STAYS * episode.queue
+            self._rate >= CONTESTED_RATIO * episode.rate
+            or self._pace_at_send() > YIELDED_RATIO * episode.rate
+            or self.queue < STANDING_QUEUE_RATIO * episode.queue
         ):
             episode.followed_at = inf
         else:
             episode.followed_at = min(episode.followed_at, self._now)
         if self._now - episode.followed_at < 2 * self._step:
             return False
-        again = self._now - self._left_at < 2 * LAST_PROBE
-        self._probe_every = LAST_PROBE if again else FIRST_PROBE
+        again = self._now - self._left_at < 2 * MAX_PROBE_GAP_SECONDS
+        self._probe_every = MAX_PROBE_GAP_SECONDS if again else MIN_PROBE_GAP_SECONDS
         self._probe_at = self._now + self._probe_every
-        self._regain_until = self._now + LONGEST_REGAIN
+        self._regain_until = self._now + MAX_REGAIN_SECONDS
         self._regain_from = self._now + 3 * self._step
         self._episode = None
-        self._enter(
+        self._enter_state(
             State.CONTEST,
-            f"queueing delay stayed at {_ms(self.queue)} while the link slowed from {_mbit(episode.rate)} to {_mbit(self._rate)}: other flows fill the queue",
+            f"queueing delay stayed at {_format_ms(self.queue)} while the link slowed from {_format_mbit(episode.rate)} to {_format_mbit(self._rate)}: other flows fill the queue",
         )
         return True
 
-    def _pace_then(self) -> float:
+    def _pace_at_send(self) -> float:
         """Return the pacing rate at which the last interval's delivered data was sent."""
         then = self._now - self._step - self.rtt
         while len(self._paces) > 1 and self._paces[1][0] <= then:
             self._paces.popleft()
         return self._paces[0][1] if self._paces else inf
 
-    def _contest(self) -> None:
-        if self._now >= self._regain_from and self._newest >= REGAINED * self._best:
+    def _step_contest(self) -> None:
+        if self._now >= self._regain_from and self._newest >= REGAINED_RATIO * self._best:
             self._regain_until = 0.0
-        if self._empty_for >= CALM:
-            self._share = self._rate
-            self._leave("the queue stayed empty")
+        if self._empty_for >= CALM_SECONDS:
+            self._base_rate = self._rate
+            self._end_competition("the queue stayed empty")
         elif self._now >= self._probe_at:
-            self._share = self._rate
-            self._pace = self._share * PROBE_SHARE
-            self._until = self._now + min(PROBE_STEPS * self._step, LONGEST_PROBE)
-            self._look = None
-            self._look_at = self._now + self._step
-            self._enter(State.PROBE, "probing for competing flows")
+            self._base_rate = self._rate
+            self._pace = self._base_rate * PROBE_GAIN
+            self._until = self._now + min(PROBE_STEPS * self._step, MAX_PROBE_SECONDS)
+            self._baseline = None
+            self._baseline_at = self._now + self._step
+            self._enter_state(State.PROBE, "probing for competing flows")
 
-    def _probe(self) -> None:
+    def _step_probe(self) -> None:
         """Evaluate a probe: without competing flows, the queue drains by what is not sent."""
-        if self._look is None and self._now >= self._look_at:
-            self._look = self._now, self.queue
-        if self._look is not None and self._now >= self._until:
-            at, queue = self._look
-            due = (1 - PROBE_SHARE) * (self._now - at)
-            if due > 0 and queue - self.queue >= ALONE * min(due, queue):
-                self._leave(f"queueing delay fell by {_ms(queue - self.queue)} in the probe")
+        if self._baseline is None and self._now >= self._baseline_at:
+            self._baseline = self._now, self.queue
+        if self._baseline is not None and self._now >= self._until:
+            at, queue = self._baseline
+            due = (1 - PROBE_GAIN) * (self._now - at)
+            if due > 0 and queue - self.queue >= PROBE_DRAIN_RATIO * min(due, queue):
+                self._end_competition(
+                    f"queueing delay fell by {_format_ms(queue - self.queue)} in the probe"
+                )
                 return
-            self._rate = self._share
-            self._probe_every = min(2 * self._probe_every, LAST_PROBE)
+            self._rate = self._base_rate
+            self._probe_every = min(2 * self._probe_every, MAX_PROBE_GAP_SECONDS)
             self._probe_at = self._now + self._probe_every
-            self._enter(State.CONTEST, f"other flows cause {_ms(self.queue)} of queueing delay")
+            self._enter_state(
+                State.CONTEST, f"other flows cause {_format_ms(self.queue)} of queueing delay"
+            )
         elif self.queue <= self.target:
-            self._leave("the queue drained in the probe")
+            self._end_competition("the queue drained in the probe")
 
-    def _leave(self, why: str) -> None:
-        self._rate = self._pace = self._share
+    def _end_competition(self, why: str) -> None:
+        self._rate = self._pace = self._base_rate
         self._empty_for = 0.0
         self._episode = None
-        self._left_at, self._left_rate = self._now, self._share
-        self._enter(State.HOLD, f"{why}: no competing flows")
+        self._left_at, self._left_rate = self._now, self._base_rate
+        self._enter_state(State.HOLD, f"{why}: no competing flows")
 
-    def _enter(self, state: State, why: str) -> None:
+    def _enter_state(self, state: State, why: str) -> None:
         self.state = state
-        self.history.append(Change(self._now, state, self.verdict().pace_bps, why))
+        self.history.append(StateChange(self._now, state, self.decision().pace_bps, why))
 
 
 class _Episode:
@@ -498,15 +515,15 @@ class _Episode:
         """Since when the delivery rate has followed the pacing rate down."""
 
 
-def target_delay(rate_bps: float, least_rtt: float) -> float:
+def target_delay(rate_bps: float, min_rtt: float) -> float:
     """Return the target queueing delay in seconds."""
-    share = 0.5 - TARGET_SLOPE * log(max(rate_bps, 1.0) / MIDDLE_BPS)
-    return max(min(max(share, LEAST_TARGET), MOST_TARGET) * least_rtt, TARGET_FLOOR)
+    share = 0.5 - TARGET_SLOPE_RTTS * log(max(rate_bps, 1.0) / MID_BYTES_PER_SECOND)
+    return max(min(max(share, MIN_TARGET_RTTS), MAX_TARGET_RTTS) * min_rtt, MIN_TARGET_SECONDS)
 
 
-def _ms(seconds: float) -> str:
+def _format_ms(seconds: float) -> str:
     return f"{seconds * 1000:.1f} ms"
 
 
-def _mbit(rate_bps: float) -> str:
+def _format_mbit(rate_bps: float) -> str:
     return f"{rate_bps * 8 / 1e6:.1f} Mbit/s"

@@ -15,25 +15,25 @@ import trio
 from novacron._native.tcp import TcpInfo
 from novacron.address import host_of
 from novacron.config.schema import DetectionSettings
-from novacron.dwcp.acp.window import Counters, PathWindow, Trip
+from novacron.dwcp.acp.window import Counters, PathWindow, PingSample
 from novacron.dwcp.link import Link, StreamStatistics
 from novacron.environment.path import PathMeasure
 from novacron.network.session import PeerSession
 
 logger = logging.getLogger("novacron.dwcp")
 
-SESSIONS_A_ROUND: Final = 256
+SESSIONS_PER_ROUND: Final = 256
 """Sampled round-robin; about 20 us each."""
-STREAMS_A_ROUND: Final = 512
+STREAMS_PER_ROUND: Final = 512
 """Sampled round-robin by whole links; about 30 us each."""
-MOST_PATHS: Final = 1024
-REMEMBERED: Final = 60.0
+MAX_PATHS: Final = 1024
+PATH_TTL_SECONDS: Final = 60.0
 """How long a path is retained after its session ends; most peers reconnect at once."""
 BURST_PINGS: Final = 10
-BURST_INTERVAL: Final = 0.1
-BURST_PAUSE: Final = 2.0
+BURST_INTERVAL_SECONDS: Final = 0.1
+BURST_PAUSE_SECONDS: Final = 2.0
 """Limits a spiky path to five pings a second; a changed path is detected after three bursts."""
-BURSTS_A_ROUND: Final = 16
+BURSTS_PER_ROUND: Final = 16
 
 
 class Peers(Protocol):
@@ -43,27 +43,27 @@ class Peers(Protocol):
     async def wait_sessions_changed(self) -> None: ...
 
 
-class Judge(Protocol):
+class PathObserver(Protocol):
     """What sampling needs of :class:`novacron.environment.Environment`."""
 
     def rdma_present(self) -> bool | None: ...
     def observe_path(self, measure: PathMeasure) -> None: ...
     def forget_path(self, peer: str) -> None: ...
     def review_modes(self) -> None: ...
-    def mode_is_near(self, peer: str, newest_us: float) -> bool: ...
+    def may_change_mode(self, peer: str, newest_us: float) -> bool: ...
 
 
 class _Path:
     def __init__(self, session: PeerSession, samples: int) -> None:
         self.session = session
-        self.host = _host(session)
+        self.host = _peer_host(session)
         self.window = PathWindow(samples)
         self.seen = 0
         """The number of the session's RTT samples already consumed."""
         self.present_at = trio.current_time()
         self.burst_at: float | None = None
 
-    def take(self, session: PeerSession) -> None:
+    def replace_session(self, session: PeerSession) -> None:
         """Switch to the peer's new session, which uses the same path."""
         self.session = session
         self.seen = 0
@@ -82,7 +82,7 @@ class PathSampler:
         peers: Peers,
         links: Callable[[], Iterable[Link]],
         settings: DetectionSettings,
-        judge: Judge | None,
+        judge: PathObserver | None,
     ) -> None:
         self._peers = peers
         self._links = links
@@ -95,7 +95,7 @@ class PathSampler:
     def measure(self, peer: str) -> PathMeasure | None:
         """Return the measurements of the path to *peer*, or None if it was never sampled."""
         path = self._paths.get(peer)
-        return self._measure(peer, path) if path is not None else None
+        return self._measure_path(peer, path) if path is not None else None
 
     async def run(self) -> None:
         """Sample paths until cancelled; errors are logged and never end the loop."""
@@ -119,69 +119,71 @@ class PathSampler:
     async def sample(self) -> None:
         """Run one sampling round over the peers' paths."""
         now = trio.current_time()
-        streams = self._streams()
-        bursts = BURSTS_A_ROUND
+        streams = self._stream_counters()
+        bursts = BURSTS_PER_ROUND
         for session in self._next_sessions():
-            path = self._path(session, now)
-            news = path.window.note(
+            path = self._path_for_session(session, now)
+            news = path.window.record_round(
                 now,
-                trips=self._trips(path),
-                session=_of_session(session, session.stream.tcp_info()),
+                trips=self._new_ping_samples(path),
+                session=_session_counters(session, session.stream.tcp_info()),
                 streams=streams.get(session.node_id, ()),
             )
-            if bursts and self._wants_burst(path, now):
+            if bursts and self._needs_ping_burst(path, now):
                 bursts -= 1
                 path.burst_at = now
-                session.hasten_pings(BURST_PINGS, BURST_INTERVAL)
+                session.schedule_ping_burst(BURST_PINGS, BURST_INTERVAL_SECONDS)
             if news and self._judge is not None:
-                self._judge.observe_path(self._measure(session.node_id, path))
+                self._judge.observe_path(self._measure_path(session.node_id, path))
             await trio.lowlevel.checkpoint()
-        self._forget(now)
+        self._expire_paths(now)
         if self._judge is not None:
             self._judge.review_modes()
 
     def _next_sessions(self) -> list[PeerSession]:
         found = self._peers.sessions()
-        if len(found) <= SESSIONS_A_ROUND:
+        if len(found) <= SESSIONS_PER_ROUND:
             return found
         first = self._turn % len(found)
-        self._turn = first + SESSIONS_A_ROUND
-        return (found[first:] + found[:first])[:SESSIONS_A_ROUND]
+        self._turn = first + SESSIONS_PER_ROUND
+        return (found[first:] + found[:first])[:SESSIONS_PER_ROUND]
 
-    def _path(self, session: PeerSession, now: float) -> _Path:
+    def _path_for_session(self, session: PeerSession, now: float) -> _Path:
         path = self._paths.get(session.node_id)
-        if path is None or (path.session is not session and path.host != _host(session)):
+        if path is None or (path.session is not session and path.host != _peer_host(session)):
             path = self._paths[session.node_id] = _Path(session, self._settings.samples)
         elif path.session is not session:
-            path.take(session)
+            path.replace_session(session)
         path.present_at = now
         return path
 
     @staticmethod
-    def _trips(path: _Path) -> list[Trip]:
+    def _new_ping_samples(path: _Path) -> list[PingSample]:
         session = path.session
         found = [
-            Trip(each.seconds * 1e6, _of_session(session, each.info))
-            for each in session.trips_since(path.seen)
+            PingSample(each.seconds * 1e6, _session_counters(session, each.info))
+            for each in session.rtt_samples_since(path.seen)
         ]
-        path.seen = session.machine.link.samples
+        path.seen = session.protocol.link.samples
         return found
 
-    def _wants_burst(self, path: _Path, now: float) -> bool:
-        if path.window.busy or (path.burst_at is not None and now - path.burst_at < BURST_PAUSE):
+    def _needs_ping_burst(self, path: _Path, now: float) -> bool:
+        if path.window.busy or (
+            path.burst_at is not None and now - path.burst_at < BURST_PAUSE_SECONDS
+        ):
             return False
         if path.burst_at is None:
             return True
         newest = path.window.newest_us
         return bool(
-            newest and self._judge and self._judge.mode_is_near(path.session.node_id, newest)
+            newest and self._judge and self._judge.may_change_mode(path.session.node_id, newest)
         )
 
-    def _streams(self) -> dict[str, list[Counters]]:
+    def _stream_counters(self) -> dict[str, list[Counters]]:
         """Return the counters of data connections by peer, within one round's budget."""
         links = list(self._links())
         found: dict[str, list[Counters]] = {}
-        budget = STREAMS_A_ROUND
+        budget = STREAMS_PER_ROUND
         first = self._link_turn % len(links) if links else 0
         for index, link in enumerate(links[first:] + links[:first]):
             if budget <= 0:
@@ -189,12 +191,14 @@ class PathSampler:
                 break
             streams = link.statistics().streams
             budget -= len(streams) + 1
-            found.setdefault(link.peer, []).extend(_of_streams(link.link_id, streams))
+            found.setdefault(link.peer, []).extend(_tcp_stream_counters(link.link_id, streams))
         return found
 
-    def _forget(self, now: float) -> None:
-        old = [peer for peer, path in self._paths.items() if now - path.present_at > REMEMBERED]
-        extra = len(self._paths) - len(old) - MOST_PATHS
+    def _expire_paths(self, now: float) -> None:
+        old = [
+            peer for peer, path in self._paths.items() if now - path.present_at > PATH_TTL_SECONDS
+        ]
+        extra = len(self._paths) - len(old) - MAX_PATHS
         if extra > 0:
             left = sorted(set(self._paths) - set(old), key=lambda p: self._paths[p].present_at)
             old += left[:extra]
@@ -203,20 +207,20 @@ class PathSampler:
             if self._judge is not None:
                 self._judge.forget_path(peer)
 
-    def _measure(self, peer: str, path: _Path) -> PathMeasure:
+    def _measure_path(self, peer: str, path: _Path) -> PathMeasure:
         rdma = self._judge.rdma_present() if self._judge is not None else None
         return path.window.measure(peer, same_host=path.session.same_host, rdma=bool(rdma))
 
 
-def _host(session: PeerSession) -> str:
+def _peer_host(session: PeerSession) -> str:
     return host_of(session.stream.peer_address)
 
 
-def _of_session(session: PeerSession, info: TcpInfo | None) -> Counters | None:
-    return None if info is None else _counters(("session", session.opened_at), info)
+def _session_counters(session: PeerSession, info: TcpInfo | None) -> Counters | None:
+    return None if info is None else _to_counters(("session", session.opened_at), info)
 
 
-def _counters(
+def _to_counters(
     key: tuple[object, ...], info: TcpInfo | StreamStatistics, base_rtt_us: int = 0
 ) -> Counters:
     return Counters(
@@ -235,8 +239,8 @@ def _counters(
     )
 
 
-def _of_streams(link_id: bytes, streams: Iterable[StreamStatistics]) -> Iterator[Counters]:
+def _tcp_stream_counters(link_id: bytes, streams: Iterable[StreamStatistics]) -> Iterator[Counters]:
     for each in streams:
         # RDMA and Python TLS streams have no TCP statistics.
         if each.mover == "tcp" and each.rtt_us:
-            yield _counters((link_id, each.id), each, each.base_rtt_us)
+            yield _to_counters((link_id, each.id), each, each.base_rtt_us)

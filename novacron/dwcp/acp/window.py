@@ -25,20 +25,20 @@ COUNT_SECONDS: Final = 60.0
 RATE_SECONDS: Final = 60.0
 KERNEL_GAIN: Final = 1 / 8
 """alpha of RFC 6298, as in tcp_rtt_estimator() of Linux."""
-TELLABLE: Final = 8
+MAX_PING_SEGMENTS: Final = 8
 """Segments between two readings up to which the raw sample is recovered. More than this means that
 other traffic was sent besides the ping."""
-PLAUSIBLE: Final = 4
+MAX_DEVIATIONS: Final = 4
 """Mean deviations above the smoothed RTT (as in RFC 6298's RTO) that cap a ping whose raw sample
 cannot be recovered."""
-FILLED_SECONDS: Final = 30.0
+OWN_QUEUE_SECONDS: Final = 30.0
 """How long a self-inflicted queue may last before it counts as a longer path. BBR drains it every
 ten seconds, but the streams of a path need a few cycles to synchronise."""
 JITTER_SECONDS: Final = 30.0
 """How long the kernel's RTT variation stays valid after the last segment."""
-MOST_ROUNDS: Final = 128
+MAX_ROUNDS: Final = 128
 """Cap on the count and rate history, regardless of the interval."""
-MOST_CONNECTIONS: Final = 1024
+MAX_CONNECTIONS: Final = 1024
 """Connections per path whose last counters are retained. Four times a link's maximum, so that a
 replaced or rarely sampled connection is not counted from zero again."""
 
@@ -66,7 +66,7 @@ class Counters(Record):
     """:attr:`rate_bps` is application-limited and does not show the path's capacity."""
 
 
-class Trip(Record):
+class PingSample(Record):
     """The RTT measurements from one ping."""
 
     ping_us: float
@@ -92,23 +92,23 @@ class PathWindow:
 
     def __init__(self, samples: int) -> None:
         self._trips: deque[float] = deque(maxlen=samples)
-        self._counts: deque[_Count] = deque(maxlen=MOST_ROUNDS)
-        self._rates: deque[tuple[float, int]] = deque(maxlen=MOST_ROUNDS)
+        self._counts: deque[_Count] = deque(maxlen=MAX_ROUNDS)
+        self._rates: deque[tuple[float, int]] = deque(maxlen=MAX_ROUNDS)
         self._last: dict[Hashable, Counters] = {}
         self._variation: tuple[float, float] | None = None
-        self._of_streams = False
-        self._lows: deque[tuple[float, float]] = deque(maxlen=MOST_ROUNDS)
+        self._from_streams = False
+        self._lows: deque[tuple[float, float]] = deque(maxlen=MAX_ROUNDS)
         self._before: Counters | None = None
         self._ecn = False
         self._at = 0.0
         self.busy = False
         """The last round carried enough data to measure the RTT from it."""
 
-    def note(
+    def record_round(
         self,
         now: float,
         *,
-        trips: Sequence[Trip],
+        trips: Sequence[PingSample],
         session: Counters | None,
         streams: Sequence[Counters],
     ) -> bool:
@@ -119,7 +119,7 @@ class PathWindow:
           session: The connection that the pings use, where it is known.
           streams: The connections that carry data.
         """
-        moved = self._count(now, [*([session] if session is not None else ()), *streams])
+        moved = self._accumulate(now, [*([session] if session is not None else ()), *streams])
         working = [each for each in streams if moved.get(each.key, 0) >= BUSY_SEGMENTS]
         timed = [each for each in working if each.rtt_us > 0]
         self.busy = bool(timed)
@@ -130,17 +130,17 @@ class PathWindow:
         if timed:
             found = [float(median(each.rtt_us for each in timed))]
             self._variation = now, float(median(each.rttvar_us for each in timed))
-            self._of_streams = True
+            self._from_streams = True
         elif trips:
-            found = [self._single(trip) for trip in trips]
+            found = [self._ping_rtt(trip) for trip in trips]
             newest = trips[-1].kernel
             if newest is not None and newest.rtt_us:
-                self._variation, self._of_streams = (now, float(newest.rttvar_us)), False
+                self._variation, self._from_streams = (now, float(newest.rttvar_us)), False
         self._trips.extend(found)
         if found:
             self._at = now
-            self._see_low(now, [each for each in timed if not each.limited])
-        self._forget(now)
+            self._update_min_rtt(now, [each for each in timed if not each.limited])
+        self._expire_samples(now)
         return bool(found)
 
     def measure(self, peer: str, *, same_host: bool, rdma: bool) -> PathMeasure:
@@ -153,7 +153,7 @@ class PathWindow:
         rates = [rate for _, rate in self._rates]
         return PathMeasure(
             peer=peer,
-            rtt_us=smoothed(self._trips),
+            rtt_us=smoothed_rtt(self._trips),
             min_rtt_us=min((low for _, low in self._lows), default=0.0),
             jitter_us=self._jitter(),
             loss=min(lost / segments, 1.0) if segments else 0.0,
@@ -174,7 +174,7 @@ class PathWindow:
         """The latest RTT; 0 before the first sample."""
         return self._trips[-1] if self._trips else 0.0
 
-    def _see_low(self, now: float, filling: Sequence[Counters]) -> None:
+    def _update_min_rtt(self, now: float, filling: Sequence[Counters]) -> None:
         """Update the minimum RTT, discounting this node's own queue.
 
         While this node saturates the path, its queue looks like a longer route, so use the lowest
@@ -187,7 +187,7 @@ class PathWindow:
             lows.append((now, min(self._trips)))
             return
         lows.append((now, float(min(each.base_rtt_us or each.rtt_us for each in filling))))
-        while now - lows[0][0] > FILLED_SECONDS:
+        while now - lows[0][0] > OWN_QUEUE_SECONDS:
             lows.popleft()
 
     def _jitter(self) -> float:
@@ -197,7 +197,7 @@ class PathWindow:
         only the kernel's value is used.
         """
         kernel = self._variation[1] if self._variation is not None else None
-        if kernel is not None and self._of_streams:
+        if kernel is not None and self._from_streams:
             return kernel
         if len(self._trips) < 2:
             return kernel or 0.0
@@ -205,20 +205,22 @@ class PathWindow:
         own = fmean(abs(each - mean) for each in self._trips)
         return own if kernel is None else min(own, kernel)
 
-    def _single(self, trip: Trip) -> float:
+    def _ping_rtt(self, trip: PingSample) -> float:
         """Return the RTT of one ping, excluding event loop delays."""
         after = trip.kernel
         if after is None or not after.rtt_us:
             return trip.ping_us
         before, self._before = self._before, after
         if before is None or before.key != after.key:
-            return min(trip.ping_us, _plausible(after))
+            return min(trip.ping_us, _max_plausible_rtt(after))
         count = after.delivered - before.delivered
-        if not 0 < count <= TELLABLE:
-            return min(trip.ping_us, _plausible(after))
-        return min(trip.ping_us, max(_sample(before.rtt_us, after.rtt_us, count), after.min_rtt_us))
+        if not 0 < count <= MAX_PING_SEGMENTS:
+            return min(trip.ping_us, _max_plausible_rtt(after))
+        return min(
+            trip.ping_us, max(_raw_rtt(before.rtt_us, after.rtt_us, count), after.min_rtt_us)
+        )
 
-    def _count(self, now: float, connections: Sequence[Counters]) -> dict[Hashable, int]:
+    def _accumulate(self, now: float, connections: Sequence[Counters]) -> dict[Hashable, int]:
         """Accumulate counter deltas; return the newly delivered segments by connection."""
         moved: dict[Hashable, int] = {}
         segments = lost = marked = 0
@@ -236,7 +238,7 @@ class PathWindow:
             segments += each.segments - before.segments
             lost += each.lost - before.lost
             marked += each.delivered_ce - before.delivered_ce
-        while len(self._last) > MOST_CONNECTIONS:
+        while len(self._last) > MAX_CONNECTIONS:
             del self._last[next(iter(self._last))]
         if connections:
             self._ecn = any(each.ecn for each in connections)
@@ -245,7 +247,7 @@ class PathWindow:
             self._counts.append(_Count(now, segments, lost, delivered, marked))
         return moved
 
-    def _forget(self, now: float) -> None:
+    def _expire_samples(self, now: float) -> None:
         while self._counts and now - self._counts[0].at > COUNT_SECONDS:
             self._counts.popleft()
         while self._rates and now - self._rates[0][0] > RATE_SECONDS:
@@ -254,17 +256,17 @@ class PathWindow:
             self._variation = None
 
 
-def _sample(before_us: float, after_us: float, count: int) -> float:
+def _raw_rtt(before_us: float, after_us: float, count: int) -> float:
     """Return the RTT that, sampled *count* times, moves SRTT from *before_us* to *after_us*."""
     rest = (1 - KERNEL_GAIN) ** count
     return (after_us - before_us * rest) / (1 - rest)
 
 
-def _plausible(kernel: Counters) -> float:
-    return float(kernel.rtt_us + PLAUSIBLE * kernel.rttvar_us)
+def _max_plausible_rtt(kernel: Counters) -> float:
+    return float(kernel.rtt_us + MAX_DEVIATIONS * kernel.rttvar_us)
 
 
-def smoothed(trips: Sequence[float]) -> float:
+def smoothed_rtt(trips: Sequence[float]) -> float:
     """Return the exponentially weighted moving average of RTTs, or 0 if there are none."""
     found = 0.0
     for index, each in enumerate(trips):

@@ -61,7 +61,9 @@ class Amst:
         self._congestion = Congestion(
             amst.congestion, dctcp=settings.acp.dctcp, path=path, mode_of=mode_of
         )
-        self._rdma = Rdma(wanted=amst.rdma == "auto" and not self._v1_only, device=amst.rdma_device)
+        self._rdma = Rdma(
+            enabled=amst.rdma == "auto" and not self._v1_only, device=amst.rdma_device
+        )
         self._links: Links | None = None
         self._nursery: trio.Nursery | None = None
         self._v1_connections: V1Connections | None = None
@@ -85,7 +87,7 @@ class Amst:
         if self._engine is not None:
             self._engine.limit(bytes_per_second)
         if self._v1_connections is not None:
-            self._v1_connections.node_limit.change(bytes_per_second)
+            self._v1_connections.node_limit.set_rate(bytes_per_second)
 
     async def open_engine(self, nursery: trio.Nursery, threads: int) -> None:
         """Start the C engine unless only v1 is used; raise NativeError if it is unusable."""
@@ -106,17 +108,17 @@ class Amst:
         data: Path,
         *,
         address: str,
-        again: int,
+        preferred_port: int,
         reserve_bytes: int,
     ) -> None:
         """Open the data listener and start serving links and transfers."""
         listener = self._listener = await open_data_listener(
-            address, self._settings.port, again=again
+            address, self._settings.port, preferred_port=preferred_port
         )
         self.address, self.port = listener.address, listener.port
         if self._engine is not None:
             for descriptor in listener.filenos:
-                self._congestion.listen(descriptor)
+                self._congestion.prepare_listener(descriptor)
         self._nursery = nursery
         links = self._links = Links(
             self._network,
@@ -127,9 +129,9 @@ class Amst:
             congestion=self._congestion,
             book=AddressBook(data / "dwcp" / "peers.json"),
             rdma=self._rdma,
-            versions=self._versions(),
+            versions=self._supported_versions(),
             codecs=self._codecs(),
-            open_v1=self._keep_v1,
+            open_v1=self._open_v1,
             mode_of=self._mode_of,
             acp=self._dwcp.acp,
         )
@@ -140,7 +142,7 @@ class Amst:
         await nursery.start(self._serve, listener)
         await self._transfers.start(nursery)
 
-    def _versions(self) -> tuple[int, ...]:
+    def _supported_versions(self) -> tuple[int, ...]:
         if self._engine is None:
             return (V1,)
         return (V3,) if self._settings.protocol == "v3" else (V3, V1)
@@ -149,7 +151,7 @@ class Amst:
         """Return the codecs that this node can decode."""
         return ("raw",) if self._engine is None else (*hde.available(), "delta")
 
-    async def _v1(self) -> V1Connections:
+    async def _load_v1(self) -> V1Connections:
         """Return the v1 connection registry, importing its module on first use."""
         if self._v1_connections is None:
             module = await trio.to_thread.run_sync(
@@ -163,13 +165,13 @@ class Amst:
         assert self._v1_connections is not None
         return self._v1_connections
 
-    async def _keep_v1(self, *arguments: Any) -> Supervisor:
-        return await (await self._v1()).supervisor(*arguments)
+    async def _open_v1(self, *arguments: Any) -> Supervisor:
+        return await (await self._load_v1()).create_supervisor(*arguments)
 
     async def _accept_v1(self, connection: trio.socket.SocketType, address: Any) -> None:
-        await (await self._v1()).accept(connection, address)
+        await (await self._load_v1()).accept(connection, address)
 
-    def _find_native(self, link_id: bytes) -> NativeLink | None:
+    def _find_native_link(self, link_id: bytes) -> NativeLink | None:
         """Return the open v3 link with this id, or None."""
         link = self.links.find(link_id)
         return link if isinstance(link, NativeLink) else None
@@ -178,7 +180,7 @@ class Amst:
         self.listening = True
         try:
             await listener.run(
-                find_link=self._find_native,
+                find_link=self._find_native_link,
                 serve_tls=self._accept_v1,
                 prepare=self._congestion.apply,
                 prepare_stream=self.links.accept,
@@ -199,7 +201,7 @@ class Amst:
             await self._engine.aclose()
         await self._rdma.aclose()
 
-    def _encryption(self, version: int) -> dict[str, str]:
+    def _encryption_status(self, version: int) -> dict[str, str]:
         wanted = self._settings.encryption
         if wanted == "off" and version == V1:
             return {"wanted": wanted, "got": "on", "why": "protocol version 1 always uses TLS"}
@@ -208,7 +210,7 @@ class Amst:
 
     def statistics(self) -> dict[str, Any]:
         settings = self._settings
-        got = max(self._versions())
+        got = max(self._supported_versions())
         congestion = self._congestion.last
         return {
             "address": self.address,
@@ -217,7 +219,7 @@ class Amst:
                 "got": f"v{got}",
                 "why": self._fallback or "",
             },
-            "encryption": self._encryption(got),
+            "encryption": self._encryption_status(got),
             "rdma": {
                 "wanted": settings.rdma,
                 "got": self._rdma.device or "off",

@@ -15,7 +15,7 @@ _CHOICE: Final = re.compile(r"|auto|off|lz4|zstd(:-?[0-9]{1,2})?")
 _POLICIES: Final = {"auto": "adaptive", "off": "off"}
 
 
-def fault_of(text: str) -> str:
+def validate_codec(text: str) -> str:
     """Return why *text* is not a valid codec option, or "" if it is valid."""
     if _CHOICE.fullmatch(text) is None:
         return "the codec must be auto, off, lz4, zstd or zstd:LEVEL"
@@ -25,13 +25,13 @@ def fault_of(text: str) -> str:
     return ""
 
 
-def default(settings: HdeSettings) -> Coding:
+def default_coding(settings: HdeSettings) -> Coding:
     """Return the default encoding configured in ``dwcp.hde``."""
     plain = Coding("off", "zstd", settings.level, level_max=settings.level_max)
-    return chosen(settings.codec, plain)
+    return parse_coding(settings.codec, plain)
 
 
-def chosen(text: str, node: Coding) -> Coding:
+def parse_coding(text: str, node: Coding) -> Coding:
     """Return the encoding for a validated codec option, with defaults from *node*."""
     if not text:
         return node

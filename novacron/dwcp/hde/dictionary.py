@@ -24,7 +24,7 @@ ZSTD_MAGIC: Final = b"\x37\xa4\x30\xec"
 MAX_BYTES: Final = 256 * 1024
 """Bounds what is read; dictionaries beyond a few tens of KiB gain nothing."""
 SHIPPED: Final = Path(__file__).parent / "dictionaries"
-RETRAINED: Final = 0x8000
+FIRST_RETRAINED_ID: Final = 0x8000
 """Operator-trained ids start here and derive from the content; digests resolve collisions."""
 KEY: Final = "dwcp.hde.dictionary"
 
@@ -39,14 +39,14 @@ class Dictionary(Record):
 
     @property
     def retrained(self) -> bool:
-        return self.id >= RETRAINED
+        return self.id >= FIRST_RETRAINED_ID
 
 
 def retrained_id(content: bytes) -> int:
-    return RETRAINED | int.from_bytes(hashlib.sha256(content).digest()[:2], "big")
+    return FIRST_RETRAINED_ID | int.from_bytes(hashlib.sha256(content).digest()[:2], "big")
 
 
-def file_of(id: int, content: bytes) -> bytes:
+def serialize_dictionary(id: int, content: bytes) -> bytes:
     """Serialise a zstd dictionary with its file header."""
     digest = hashlib.sha256(content).digest()
     return HEADER.pack(MAGIC, FORMAT, id, len(content), digest) + content
@@ -58,9 +58,9 @@ def read_dictionary(path: Path, *, key: str = "") -> Dictionary:
         with path.open("rb") as file:
             data = file.read(HEADER.size + MAX_BYTES + 1)
     except OSError as exc:
-        raise _unusable(path, exc.strerror or str(exc), key) from exc
+        raise _dictionary_error(path, exc.strerror or str(exc), key) from exc
     if len(data) < HEADER.size:
-        raise _unusable(path, f"the header is truncated after {len(data)} bytes", key)
+        raise _dictionary_error(path, f"the header is truncated after {len(data)} bytes", key)
     magic, format, id, size, digest = HEADER.unpack_from(data)
     content = data[HEADER.size :]
     if magic != MAGIC:
@@ -77,14 +77,14 @@ def read_dictionary(path: Path, *, key: str = "") -> Dictionary:
         fault = "the file is corrupt: SHA-256 mismatch"
     elif not content.startswith(ZSTD_MAGIC):
         fault = "the content is not a zstd dictionary"
-    elif id == 0 or (id >= RETRAINED and id != retrained_id(content)):
+    elif id == 0 or (id >= FIRST_RETRAINED_ID and id != retrained_id(content)):
         fault = f"invalid dictionary id {id}"
     else:
         return Dictionary(id, digest, content, str(path))
-    raise _unusable(path, fault, key)
+    raise _dictionary_error(path, fault, key)
 
 
-def _unusable(path: Path, why: str, key: str) -> DictionaryError:
+def _dictionary_error(path: Path, why: str, key: str) -> DictionaryError:
     remedy = (
         "restore the file, create a new one with novacron hde train, or unset the key; until then the node runs without this dictionary"
         if key

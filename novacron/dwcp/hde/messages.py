@@ -41,7 +41,7 @@ LEVEL: Final = 6
 """5 % smaller than level 3 on the bundled samples (6 us instead of 3); level 9 gains nothing."""
 
 
-class _Pair:
+class _ZstdContexts:
     """The zstd compressor and decompressor for one dictionary; not thread-safe."""
 
     def __init__(self, module: Any, dictionary: Dictionary) -> None:
@@ -69,7 +69,7 @@ class MessageCodec:
         self.retrained = retrained
         self.faults: list[NovaCronError] = []
         """The errors of dictionaries that failed to load."""
-        self._pairs: dict[int, _Pair] = {}
+        self._contexts: dict[int, _ZstdContexts] = {}
         self._module: Any = None
         self._retrained_digest: bytes | None = None
         self.loaded = False
@@ -77,10 +77,10 @@ class MessageCodec:
     def load(self) -> None:
         """Load the dictionaries, recording failures in :attr:`faults`. Blocks; idempotent."""
         if not self.loaded:
-            self._read()
+            self._load_dictionaries()
             self.loaded = True
 
-    def _read(self) -> None:
+    def _load_dictionaries(self) -> None:
         try:
             import zstandard
         except ImportError as exc:
@@ -120,7 +120,7 @@ class MessageCodec:
         if self._module is None:
             raise DictionaryError("cannot use compression dictionaries", why="zstandard is missing")
         try:
-            self._pairs[found.id] = _Pair(self._module, found)
+            self._contexts[found.id] = _ZstdContexts(self._module, found)
         except self._module.ZstdError as exc:
             raise DictionaryError(
                 f"cannot use the message dictionary {found.path}", why=str(exc)
@@ -135,19 +135,21 @@ class MessageCodec:
 
     @property
     def dictionaries(self) -> Sequence[Dictionary]:
-        return [pair.dictionary for pair in self._pairs.values()]
+        return [pair.dictionary for pair in self._contexts.values()]
 
-    def common(self, held: Mapping[int, bytes]) -> int:
+    def best_shared_id(self, held: Mapping[int, bytes]) -> int:
         """Return the id of the best dictionary shared with *held* (id to SHA-256), or 0.
 
         Both ends choose alike: an operator's dictionary first, then the newest bundled one.
         """
-        shared = [id for id, pair in self._pairs.items() if held.get(id) == pair.dictionary.digest]
+        shared = [
+            id for id, pair in self._contexts.items() if held.get(id) == pair.dictionary.digest
+        ]
         return max(shared, default=0)
 
     def encode(self, message: bytes, dictionary: int) -> bytes:
         """Compress *message* with *dictionary*; return it unchanged if that is 0 or does not help."""
-        pair = self._pairs.get(dictionary)
+        pair = self._contexts.get(dictionary)
         if pair is None or not MIN_BYTES <= len(message) <= MAX_BYTES:
             return message
         coded = HEADER.pack(MARK, FORMAT, dictionary) + pair.compressor.compress(message)[4:]
@@ -164,37 +166,39 @@ class MessageCodec:
         if not is_encoded(body):
             return body
         if len(body) < HEADER.size:
-            raise _bad(f"the header is truncated after {len(body)} bytes")
+            raise _decode_error(f"the header is truncated after {len(body)} bytes")
         _, format, dictionary = HEADER.unpack_from(body)
         if format != FORMAT:
-            raise _bad(f"unsupported format {format}, expected {FORMAT}")
-        pair = self._pairs.get(dictionary)
+            raise _decode_error(f"unsupported format {format}, expected {FORMAT}")
+        pair = self._contexts.get(dictionary)
         if pair is None:
-            raise _bad(f"unknown dictionary {dictionary}")
+            raise _decode_error(f"unknown dictionary {dictionary}")
         frame = FRAME_MAGIC + body[HEADER.size :]
         try:
             declared = self._module.get_frame_parameters(frame)
         except self._module.ZstdError as exc:
-            raise _bad(f"invalid zstd frame header: {exc}") from exc
+            raise _decode_error(f"invalid zstd frame header: {exc}") from exc
         size = declared.content_size
         if size == self._module.CONTENTSIZE_UNKNOWN:
-            raise _bad("the frame does not declare its content size")
+            raise _decode_error("the frame does not declare its content size")
         if size > MAX_BYTES:
-            raise _bad(f"the declared size of {size} bytes exceeds the limit of {MAX_BYTES}")
+            raise _decode_error(
+                f"the declared size of {size} bytes exceeds the limit of {MAX_BYTES}"
+            )
         if size > MAX_RATIO * len(body):
-            raise _bad(
+            raise _decode_error(
                 f"expanding {len(body)} bytes to {size} exceeds the ratio limit of {MAX_RATIO}"
             )
         if declared.dict_id or declared.window_size > MAX_BYTES:
-            raise _bad("the frame requires another dictionary or too large a window")
+            raise _decode_error("the frame requires another dictionary or too large a window")
         try:
             message = pair.decompressor.decompress(
                 frame, max_output_size=size, allow_extra_data=False
             )
         except (self._module.ZstdError, ValueError) as exc:
-            raise _bad(str(exc)) from exc
+            raise _decode_error(str(exc)) from exc
         if len(message) != size:
-            raise _bad(f"the frame declares {size} bytes but contains {len(message)}")
+            raise _decode_error(f"the frame declares {size} bytes but contains {len(message)}")
         return message
 
 
@@ -202,5 +206,5 @@ def is_encoded(body: bytes) -> bool:
     return body[:1] == b"\xc1"
 
 
-def _bad(why: str) -> CodedMessageError:
+def _decode_error(why: str) -> CodedMessageError:
     return CodedMessageError("the peer sent an invalid compressed message", why=why)

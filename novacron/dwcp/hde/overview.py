@@ -20,7 +20,7 @@ def overview(settings: HdeSettings) -> dict[str, Any]:
         "codecs": codecs(),
         "messages": {
             "library": codec.library,
-            "dictionaries": [_described(one) for one in codec.dictionaries],
+            "dictionaries": [_describe_dictionary(one) for one in codec.dictionaries],
             "faults": [" ".join(str(fault).split()) for fault in codec.faults],
         },
         "settings": {f"dwcp.hde.{name}": value for name, value in settings},
@@ -31,14 +31,14 @@ def codecs() -> list[dict[str, str]]:
     """Return the engine's chunk codecs with their library versions."""
     try:
         return [
-            {"codec": name, "version": hde.version(name), "why": hde.missing(name)}
+            {"codec": name, "version": hde.version(name), "why": hde.unavailable_reason(name)}
             for name in hde.CODECS
         ]
     except NativeError as exc:
         return [{"codec": name, "version": "", "why": str(exc)} for name in hde.CODECS[1:]]
 
 
-def _described(one: Dictionary) -> dict[str, Any]:
+def _describe_dictionary(one: Dictionary) -> dict[str, Any]:
     return {
         "id": one.id,
         "origin": "retrained" if one.retrained else "shipped",

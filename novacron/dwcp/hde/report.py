@@ -9,7 +9,7 @@ from novacron.record import Record
 
 R = TypeVar("R", bound=Record)
 
-RUNGS: Final = ("raw", "lz4", "zstd -5", "zstd 1", "zstd 3", "zstd 6", "zstd 9")
+CODEC_LEVELS: Final = ("raw", "lz4", "zstd -5", "zstd 1", "zstd 3", "zstd 6", "zstd 9")
 """The codec levels, indexed by the engine's number (``native/include/nc_hde.h``)."""
 REASONS: Final = (
     "the link's bandwidth was not known yet",
@@ -51,7 +51,7 @@ class StageSeconds(Record):
     """At the receiver: decompression, delta decoding and checksum."""
 
     def plus(self, other: StageSeconds) -> StageSeconds:
-        return StageSeconds(*(mine + its for mine, its in zip(self, other, strict=True)))
+        return StageSeconds(*(mine + theirs for mine, theirs in zip(self, other, strict=True)))
 
 
 class Decision(Record):
@@ -70,7 +70,7 @@ class Decision(Record):
     """The compression ratio of the new codec."""
 
 
-WAYS: Final = ("zero", "raw", "lz4", "zstd", "delta")
+ENCODINGS: Final = ("zero", "raw", "lz4", "zstd", "delta")
 """The report's :class:`Coded` fields, in order."""
 
 
@@ -124,7 +124,7 @@ class CodingReport(Record):
             "bytes": self.bytes,
             "wire_bytes": self.wire_bytes,
             "ratio": round(self.ratio, 3) if self.ratio is not None else None,
-            **{way: getattr(self, way)._asdict() for way in WAYS},
+            **{encoding: getattr(self, encoding)._asdict() for encoding in ENCODINGS},
             "refused_bases": self.refused_bases,
             "budget_chunks": self.budget_chunks,
             "cpu_seconds": {
@@ -134,28 +134,28 @@ class CodingReport(Record):
         }
 
     @classmethod
-    def of_json(cls, document: Mapping[str, Any]) -> CodingReport:
+    def from_json(cls, document: Mapping[str, Any]) -> CodingReport:
         """Parse a report from :meth:`as_json` or an empty mapping; raise ValueError if invalid."""
         if not document:
-            return NOTHING
+            return EMPTY_REPORT
         try:
             return cls(
-                **{way: _of(Coded, document[way]) for way in WAYS},
-                refused_bases=_number(document["refused_bases"], int),
-                budget_chunks=_number(document["budget_chunks"], int),
-                cpu_seconds=_of(StageSeconds, document["cpu_seconds"]),
+                **{encoding: _parse_record(Coded, document[encoding]) for encoding in ENCODINGS},
+                refused_bases=_parse_number(document["refused_bases"], int),
+                budget_chunks=_parse_number(document["budget_chunks"], int),
+                cpu_seconds=_parse_record(StageSeconds, document["cpu_seconds"]),
                 decisions=tuple(
-                    _of(Decision, one) for one in document["decisions"][-MAX_DECISIONS:]
+                    _parse_record(Decision, one) for one in document["decisions"][-MAX_DECISIONS:]
                 ),
             )
         except (KeyError, TypeError, AttributeError) as exc:
             raise ValueError("invalid compression report") from exc
 
 
-NOTHING: Final = CodingReport()
+EMPTY_REPORT: Final = CodingReport()
 
 
-def _of(kind: type[R], values: Mapping[str, Any]) -> R:
+def _parse_record(kind: type[R], values: Mapping[str, Any]) -> R:
     """Build a record from JSON values; raise KeyError, TypeError or ValueError if invalid."""
     found: dict[str, Any] = {}
     for name in kind._fields:
@@ -165,11 +165,11 @@ def _of(kind: type[R], values: Mapping[str, Any]) -> R:
                 raise ValueError(f"{name} is not a string")
             found[name] = value
         else:
-            found[name] = _number(value, int if of == "int" else float)
+            found[name] = _parse_number(value, int if of == "int" else float)
     return kind(**found)
 
 
-def _number(value: Any, kind: type[int] | type[float]) -> Any:
+def _parse_number(value: Any, kind: type[int] | type[float]) -> Any:
     # A bool is an int to isinstance, and a whole number is a float to JSON.
     if type(value) is not int and (kind is int or type(value) is not float):
         raise ValueError(f"{value!r} is not a valid number")

@@ -15,14 +15,14 @@ from novacron.record import Record
 
 DEFAULT_BYTES: Final = 8192
 """Within 1 % of the best size from 4 to 64 KiB on the bundled samples, at little memory."""
-MIN_SIZE: Final = 1024
+MIN_SIZE_BYTES: Final = 1024
 MIN_SAMPLES: Final = 100
-MIN_TIMES: Final = 10
+MIN_SAMPLE_RATIO: Final = 10
 """Sample bytes per dictionary byte; with fewer, the dictionary overfits."""
-HELD_OUT: Final = 5
+HOLD_OUT_EVERY: Final = 5
 """Every fifth message is held out of training to measure the gain."""
-_SEGMENT: Final = 200
-_DMER: Final = 8
+_SEGMENT_BYTES: Final = 200
+_DMER_BYTES: Final = 8
 """COVER parameters (Liao et al., WWW 2016), fixed so that training does no search. At 8 KiB,
 200-byte segments (about one listing entry) beat 64 and 1000."""
 
@@ -60,16 +60,19 @@ def read_samples(directory: Path) -> list[bytes]:
 
 def train(messages: Sequence[bytes], size: int = DEFAULT_BYTES) -> Trained:
     """Train a dictionary of at most *size* bytes; raise TrainingError on too few samples."""
-    if not MIN_SIZE <= size <= dictionary.MAX_BYTES:
+    if not MIN_SIZE_BYTES <= size <= dictionary.MAX_BYTES:
         raise TrainingError(
             f"cannot train a dictionary of {size} bytes",
-            remedy=f"choose a size from {MIN_SIZE} to {dictionary.MAX_BYTES} bytes",
+            remedy=f"choose a size from {MIN_SIZE_BYTES} to {dictionary.MAX_BYTES} bytes",
         )
     # Deduplicate, so that no message is in both the training and the held-out set.
     ordered = sorted(set(messages), key=lambda message: hashlib.sha256(message).digest())
-    held_out, used = ordered[::HELD_OUT], [m for i, m in enumerate(ordered) if i % HELD_OUT]
+    held_out, used = (
+        ordered[::HOLD_OUT_EVERY],
+        [m for i, m in enumerate(ordered) if i % HOLD_OUT_EVERY],
+    )
     total = sum(map(len, used))
-    needed = MIN_TIMES * size
+    needed = MIN_SAMPLE_RATIO * size
     if len(ordered) < MIN_SAMPLES or total < needed:
         raise TrainingError(
             "too few messages to train a dictionary",
@@ -78,7 +81,7 @@ def train(messages: Sequence[bytes], size: int = DEFAULT_BYTES) -> Trained:
         )
     content = train_content(used, size)
     made = Dictionary(retrained_id(content), hashlib.sha256(content).digest(), content, "(trained)")
-    return Trained(made, len(used), gain_of(made, held_out))
+    return Trained(made, len(used), measure_gain(made, held_out))
 
 
 def train_content(messages: Sequence[bytes], size: int) -> bytes:
@@ -87,7 +90,7 @@ def train_content(messages: Sequence[bytes], size: int) -> bytes:
 
     try:
         found = zstandard.train_dictionary(
-            size, list(messages), k=min(_SEGMENT, size), d=_DMER, level=6
+            size, list(messages), k=min(_SEGMENT_BYTES, size), d=_DMER_BYTES, level=6
         )
     except zstandard.ZstdError as exc:
         raise TrainingError(
@@ -99,10 +102,10 @@ def train_content(messages: Sequence[bytes], size: int) -> bytes:
     return content
 
 
-def gain_of(trained: Dictionary, messages: Iterable[bytes]) -> Gain:
+def measure_gain(trained: Dictionary, messages: Iterable[bytes]) -> Gain:
     codec = MessageCodec()
     codec.load()
-    shipped = codec.common({one.id: one.digest for one in codec.dictionaries})
+    shipped = codec.best_shared_id({one.id: one.digest for one in codec.dictionaries})
     codec.add(trained)
     count = plain = with_shipped = with_trained = 0
     for message in messages:

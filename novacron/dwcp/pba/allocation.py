@@ -12,15 +12,15 @@ from typing import Final
 
 from novacron.record import Record
 
-AHEAD: Final = 0.5
+DEADLINE_FRACTION: Final = 0.5
 """Fraction of the time to a deadline in which a flow should finish; a late outage is unrecoverable.
 """
-CLOSING: Final = 2.0
+CLOSING_SECONDS: Final = 2.0
 """Time from the last byte to completion, for file syncs or a VM's switchover."""
-TRICKLE: Final = 0.01
+UNRESERVED_FRACTION: Final = 0.01
 """Fraction of a link that is never reserved, so that no flow starves."""
-LEAST_RATE: Final = 1024
-GROWTH: Final = 0.1
+MIN_BYTES_PER_SECOND: Final = 1024
+GROWTH_RATIO: Final = 0.1
 """The initial relative step for probing a link with spare capacity."""
 
 
@@ -35,39 +35,39 @@ class Claim(Record):
     ceiling: float = math.inf
 
     @property
-    def promised(self) -> bool:
+    def guaranteed(self) -> bool:
         return self.seconds is not None or self.floor > 0
 
     @property
-    def need(self) -> float:
+    def required_rate(self) -> float:
         """The rate needed to meet the deadline."""
         if self.seconds is None:
             return 0.0
-        within = AHEAD * self.seconds - CLOSING
+        within = DEADLINE_FRACTION * self.seconds - CLOSING_SECONDS
         return self.left_bytes / within if within > 0 else math.inf
 
 
 def allocate(claims: Sequence[Claim], low: float, median: float) -> list[float]:
     """Return each claim's rate; under overload, serve floors in order, then earliest deadline."""
-    caution = max(1 + GROWTH, median / max(low, 1.0))
-    least = [min(claim.ceiling, TRICKLE * median / len(claims)) for claim in claims]
+    caution = max(1 + GROWTH_RATIO, median / max(low, 1.0))
+    least = [min(claim.ceiling, UNRESERVED_FRACTION * median / len(claims)) for claim in claims]
     wishes = [(index, claim.floor) for index, claim in enumerate(claims)]
-    wishes += [(index, claims[index].need) for index in _by_deadline(claims)]
+    wishes += [(index, claims[index].required_rate) for index in _by_deadline(claims)]
     free = median - sum(least)
     for index, rate in wishes:
         more = max(0.0, min(free, min(rate * caution, claims[index].ceiling) - least[index]))
         least[index] += more
         free -= more
 
-    def filled(level: float) -> list[float]:
+    def rates_at_level(level: float) -> list[float]:
         pairs = zip(claims, least, strict=True)
         return [min(claim.ceiling, max(rate, level * claim.weight)) for claim, rate in pairs]
 
     below, above = 0.0, median / min((claim.weight for claim in claims), default=1.0)
     for _ in range(40):
         level = (below + above) / 2
-        below, above = (level, above) if sum(filled(level)) <= median else (below, level)
-    return filled(below)
+        below, above = (level, above) if sum(rates_at_level(level)) <= median else (below, level)
+    return rates_at_level(below)
 
 
 def _by_deadline(claims: Sequence[Claim]) -> list[int]:
@@ -81,20 +81,20 @@ class Allocator:
     def __init__(self) -> None:
         self._spare = 0.0
         """Bytes per second that the limits left unused."""
-        self._growth = GROWTH
-        self._holding = False
+        self._growth = GROWTH_RATIO
+        self._limiting = False
 
     def limits(
         self, claims: Sequence[Claim], low: float, median: float, *, used: float, loaded: bool
     ) -> list[int]:
         """Return each claim's rate limit (0 for none), given the link's last second."""
-        promised = [index for index, claim in enumerate(claims) if claim.promised]
-        held, self._holding = self._holding, bool(promised) and len(claims) > 1 and median > 0
-        if not self._holding:
-            self._spare, self._growth = 0.0, GROWTH
+        guaranteed = [index for index, claim in enumerate(claims) if claim.guaranteed]
+        held, self._limiting = self._limiting, bool(guaranteed) and len(claims) > 1 and median > 0
+        if not self._limiting:
+            self._spare, self._growth = 0.0, GROWTH_RATIO
             return [0] * len(claims)
         if loaded:
-            self._spare, self._growth = self._spare / 2, GROWTH
+            self._spare, self._growth = self._spare / 2, GROWTH_RATIO
         elif held:
             # The guaranteed flows cannot use their share, or the link has become faster.
             more = max(median - used, self._growth * used)
@@ -102,9 +102,9 @@ class Allocator:
             self._spare = min(self._spare + more, 2 * max(median, used))
         shares = allocate(claims, low, median)
         # A single guaranteed flow stays unlimited and fills the link; several would compete.
-        free = promised if len(promised) == 1 else []
+        free = guaranteed if len(guaranteed) == 1 else []
         spare = self._spare / (len(claims) - len(free))
         return [
-            0 if index in free else max(LEAST_RATE, round(share + spare))
+            0 if index in free else max(MIN_BYTES_PER_SECOND, round(share + spare))
             for index, share in enumerate(shares)
         ]

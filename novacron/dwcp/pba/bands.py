@@ -12,19 +12,19 @@ from collections.abc import Callable, Sequence
 import numpy
 
 from novacron.dwcp.pba import experts
-from novacron.dwcp.pba.experts import HORIZONS, WINDOW, Array
-from novacron.dwcp.pba.model import HEADS, HIDDEN, Model
+from novacron.dwcp.pba.experts import HORIZONS, WINDOW_SECONDS, Array
+from novacron.dwcp.pba.model import HEADS, HIDDEN_UNITS, Model
 
 EXPERTS = ("last", "ewma", "ar", "lstm")
 LSTM = EXPERTS.index("lstm")
 LINK = numpy.dtype(
     [
         *experts.FIELDS,
-        ("hidden", "f4", (HIDDEN,)),
-        ("cell", "f4", (HIDDEN,)),
+        ("hidden", "f4", (HIDDEN_UNITS,)),
+        ("cell", "f4", (HIDDEN_UNITS,)),
         ("served", "i8", ()),  # seconds since the model changed
         # A ring buffer of each expert's predictions and the two band edges.
-        ("pending", "f8", (WINDOW, len(HORIZONS), len(EXPERTS) + 2)),
+        ("pending", "f8", (WINDOW_SECONDS, len(HORIZONS), len(EXPERTS) + 2)),
         ("losses", "f8", (len(HORIZONS), len(EXPERTS))),
         ("stretch", "f8", (len(HORIZONS), 2)),
         ("errors", "f8", (len(EXPERTS),)),  # of the last second, in spreads
@@ -38,12 +38,12 @@ LINK = numpy.dtype(
 _EACH = numpy.arange(len(HORIZONS))
 _DELAYS = numpy.array([last for _, last in HORIZONS])
 _SPANS = numpy.array([last - first + 1 for first, last in HORIZONS])
-_OUTCOMES = (numpy.arange(WINDOW)[:, None] < _SPANS) / _SPANS
-_MEMORY = 0.995
+_OUTCOMES = (numpy.arange(WINDOW_SECONDS)[:, None] < _SPANS) / _SPANS
+_LOSS_DECAY = 0.995
 # A significant loss difference; errors at far horizons are correlated and prove less.
 _EVIDENCE = 6 * numpy.sqrt(_DELAYS)
 _HEAD_START = 0.4
-_JUMP = 0.15
+_JUMP_RATIO = 0.15
 _STEPS = 0.12 / numpy.sqrt(_DELAYS)[:, None]
 # The band's half-width without a model, in spreads.
 _WIDTHS = numpy.array([1.4, 1.7, 1.9, 2.1, 2.2, 2.0, 1.5])
@@ -55,11 +55,11 @@ def advance(links: Array, rates: Array, model: Model | None) -> Array:
     """Add one rate sample per link; return mean and quantiles by link, head and horizon."""
     experts.learn(links, rates)
     unit = experts.spread(links)
-    _score(links, unit)
+    _score_predictions(links, unit)
 
     simple = experts.predict(links)
     base = simple[:, -1]
-    best, trust = _gate(links)
+    best, trust = _choose_experts(links)
     if model is None:
         trust[:] = 0
         mean = learned = base
@@ -72,45 +72,47 @@ def advance(links: Array, rates: Array, model: Model | None) -> Array:
         below = numpy.maximum(learned - low, 0.05 * unit[:, None])
         above = numpy.maximum(high - learned, 0.05 * unit[:, None])
 
-    said = [*simple.transpose(1, 0, 2), learned]
-    rest = (1 - trust) * best.choose(said)
+    predicted = [*simple.transpose(1, 0, 2), learned]
+    rest = (1 - trust) * best.choose(predicted)
     mean, median = trust * mean + rest, trust * learned + rest
     low = numpy.maximum(median - below * (1 + links["stretch"][:, :, 0]), 0)
     high = numpy.maximum(median + above * (1 + links["stretch"][:, :, 1]), low)
     forecast = numpy.stack([mean, low, median.clip(low, high), high], axis=1)
-    slots = numpy.arange(len(links)), links["age"] % WINDOW
-    links["pending"][slots] = numpy.stack([*said, low, high], axis=2)
+    slots = numpy.arange(len(links)), links["age"] % WINDOW_SECONDS
+    links["pending"][slots] = numpy.stack([*predicted, low, high], axis=2)
     links["expert"], links["forecast"] = numpy.where(trust > 0.5, LSTM, best)[:, 0], forecast
     links["served"] += 1
     return forecast
 
 
-def _gate(links: Array) -> tuple[Array, Array]:
+def _choose_experts(links: Array) -> tuple[Array, Array]:
     """Return the best simple expert and the LSTM's blend weight, by link and horizon."""
     simple, learned = links["losses"][:, :, :LSTM], links["losses"][:, :, LSTM]
     lead = (simple.min(axis=2) - learned) / _EVIDENCE + _HEAD_START
     # Recent losses are useless after a steady link jumps. Trust the new rate at once for the next
     # second, and for later horizons once a second sample confirms it.
     usual, (lately, before) = links["means"][:, 1:2], links["changes"].T
-    away = (abs(links["recent"][:, :2] - usual) > _JUMP * usual) & (lately > 4 * before)[:, None]
-    jumped = away[:, :1] & (away[:, 1:] | (_DELAYS == 1))
+    deviates = (abs(links["recent"][:, :2] - usual) > _JUMP_RATIO * usual) & (lately > 4 * before)[
+        :, None
+    ]
+    jumped = deviates[:, :1] & (deviates[:, 1:] | (_DELAYS == 1))
     links["jumped"] = jumped[:, 0]
     return ~jumped * simple.argmin(axis=2), ~jumped * (0.5 + 0.5 * numpy.tanh(lead))
 
 
-def _score(links: Array, unit: Array) -> None:
-    came = links["recent"] @ _OUTCOMES
-    slots = (links["age"][:, None] - _DELAYS) % WINDOW
-    said = links["pending"][numpy.arange(len(links))[:, None], slots, _EACH]
+def _score_predictions(links: Array, unit: Array) -> None:
+    actual = links["recent"] @ _OUTCOMES
+    slots = (links["age"][:, None] - _DELAYS) % WINDOW_SECONDS
+    predicted = links["pending"][numpy.arange(len(links))[:, None], slots, _EACH]
     due = (links["served"][:, None] >= _DELAYS)[:, :, None]
-    errors = due * abs(said[:, :, :-2] - came[:, :, None]) / unit[:, None, None]
-    missed = numpy.stack([came < said[:, :, -2], came > said[:, :, -1]], axis=2)
-    links["losses"] = _MEMORY * links["losses"] + errors
+    errors = due * abs(predicted[:, :, :-2] - actual[:, :, None]) / unit[:, None, None]
+    missed = numpy.stack([actual < predicted[:, :, -2], actual > predicted[:, :, -1]], axis=2)
+    links["losses"] = _LOSS_DECAY * links["losses"] + errors
     links["stretch"] = (links["stretch"] + due * _STEPS * (missed - 0.1)).clip(*_STRETCHES)
     links["errors"], links["covered"] = errors[:, 0], ~missed[:, 0].any(axis=1)
 
 
-def change_model(links: Array) -> None:
+def reset_model_state(links: Array) -> None:
     """Reset the per-link state that depends on the previous model."""
     for field in ("hidden", "cell", "served", "stretch"):
         links[field] = 0
@@ -127,8 +129,8 @@ def replay(series: Sequence[Array], step: Callable[[Array, Array], Array]) -> li
     found = numpy.empty(0)
     for second in range(lengths.max()):
         at = starts[: (lengths > second).sum()] + second
-        answer = step(links[: len(at)], rates[at])
+        result = step(links[: len(at)], rates[at])
         if second == 0:
-            found = numpy.empty((len(rates), *answer.shape[1:]))
-        found[at] = answer
+            found = numpy.empty((len(rates), *result.shape[1:]))
+        found[at] = result
     return numpy.split(found, ends[:-1])

@@ -9,11 +9,11 @@ from collections import deque
 from statistics import median
 
 # A drop is a steady rate, a short transition, then a much lower steady rate.
-_BEFORE, _BETWEEN, _AFTER = 30, 2, 6
-_FLAT = 0.1
-_DROP = 0.7
-_BUDGETS_DIFFER = 0.15
-_MOST_RUNS = 256
+_BEFORE_SECONDS, _BETWEEN_SECONDS, _AFTER_SECONDS = 30, 2, 6
+_FLAT_RATIO = 0.1
+_DROP_RATIO = 0.7
+_BUDGET_TOLERANCE = 0.15
+_MAX_RUNS = 256
 
 
 class Bucket:
@@ -23,11 +23,13 @@ class Bucket:
         self.high = self.low = 0.0
         self.throttled = False
         self._budgets: deque[float] = deque(maxlen=15)
-        self._recent: deque[float] = deque(maxlen=_BEFORE + _BETWEEN + _AFTER)
+        self._recent: deque[float] = deque(
+            maxlen=_BEFORE_SECONDS + _BETWEEN_SECONDS + _AFTER_SECONDS
+        )
         self._spent = 0.0
         # Bytes and seconds of each busy period plus the pause after it. The refill rate is unknown
         # until the first drop, so the spent tokens are computed afterwards.
-        self._runs = deque([[0.0, 0.0]], maxlen=_MOST_RUNS)
+        self._runs = deque([[0.0, 0.0]], maxlen=_MAX_RUNS)
         self._paused = False
         self._was_full = True
         self._contradictions = 0
@@ -41,16 +43,19 @@ class Bucket:
         self._runs[-1][1] += 1
         self._recent.append(rate)
         if self._budgets:
-            self._spend(rate - self.low)
-            self.throttled = rate * _DROP < self.low
-            self._doubt()
-        if len(self._recent) == self._recent.maxlen and rate < _DROP * self._recent[_BEFORE - 1]:
+            self._spend_tokens(rate - self.low)
+            self.throttled = rate * _DROP_RATIO < self.low
+            self._check_estimate()
+        if (
+            len(self._recent) == self._recent.maxlen
+            and rate < _DROP_RATIO * self._recent[_BEFORE_SECONDS - 1]
+        ):
             self._learn_drop()
 
-    def idle(self, seconds: float) -> None:
+    def record_idle(self, seconds: float) -> None:
         self._runs[-1][1] += seconds
         self._paused = True
-        self._spend(-seconds * self.low)
+        self._spend_tokens(-seconds * self.low)
 
     def seconds_left(self, rate: float) -> float | None:
         """Return the seconds until the bucket empties at *rate*; None if it will not."""
@@ -58,17 +63,17 @@ class Bucket:
             return None
         return max(median(self._budgets) - self._spent, 0.0) / (rate - self.low)
 
-    def _spend(self, tokens: float) -> None:
+    def _spend_tokens(self, tokens: float) -> None:
         self._spent = max(self._spent + tokens, 0.0)
         self._was_full |= self._spent == 0
 
-    def _doubt(self) -> None:
+    def _check_estimate(self) -> None:
         """Discard the estimate if the link stays slow with tokens or fast without them."""
         share = self._spent / median(self._budgets)
         if self.throttled:
-            wrong = share < 1 - 2 * _BUDGETS_DIFFER
+            wrong = share < 1 - 2 * _BUDGET_TOLERANCE
         else:
-            wrong = share > 1 + _BUDGETS_DIFFER * self._was_full
+            wrong = share > 1 + _BUDGET_TOLERANCE * self._was_full
         self._contradictions = self._contradictions + 1 if wrong else 0
         # Each observed drop raises the number of contradictions tolerated.
         if self._contradictions >= 3 * len(self._budgets):
@@ -77,19 +82,22 @@ class Bucket:
 
     def _learn_drop(self) -> None:
         recent = list(self._recent)
-        before, after = sorted(recent[:_BEFORE])[3:-3], sorted(recent[-_AFTER:])
+        before, after = sorted(recent[:_BEFORE_SECONDS])[3:-3], sorted(recent[-_AFTER_SECONDS:])
         high, low = median(before), median(after)
-        flat = before[-1] - before[0] < 2 * _FLAT * high and after[-1] - after[0] < _FLAT * low
-        if not flat or low >= _DROP * high:
+        flat = (
+            before[-1] - before[0] < 2 * _FLAT_RATIO * high
+            and after[-1] - after[0] < _FLAT_RATIO * low
+        )
+        if not flat or low >= _DROP_RATIO * high:
             return
-        if abs(low - self.low) > _FLAT * low:
+        if abs(low - self.low) > _FLAT_RATIO * low:
             self._budgets.clear()
         if not self._budgets:
             spent = 0.0
             for sent, seconds in self._runs:
                 spent = max(spent + sent - low * seconds, 0.0)
             # Short bursts with long pauses have spent no budget.
-            if spent < (high - low) * _BEFORE / 2:
+            if spent < (high - low) * _BEFORE_SECONDS / 2:
                 self.throttled = False
                 return
             self._budgets.append(spent)

@@ -12,24 +12,24 @@ from numpy.typing import NDArray
 
 Array = NDArray[Any]
 
-ORDER = 10
-WINDOW = 30
+AR_ORDER = 10
+WINDOW_SECONDS = 30
 # Each horizon is the mean rate from the first to the last of these seconds ahead.
-HORIZONS = ((1, 1), (2, 2), (3, 3), (4, 4), (5, 5), (1, WINDOW), (1, 5))
+HORIZONS = ((1, 1), (2, 2), (3, 3), (4, 4), (5, 5), (1, WINDOW_SECONDS), (1, 5))
 FIELDS = [
     ("age", "i8", ()),
-    ("recent", "f8", (WINDOW,)),  # the newest first
+    ("recent", "f8", (WINDOW_SECONDS,)),  # the newest first
     ("means", "f8", (3,)),
     ("changes", "f8", (2,)),
-    ("moments", "f8", (ORDER, ORDER + 1)),
+    ("moments", "f8", (AR_ORDER, AR_ORDER + 1)),
 ]
 FEATURES = 16
 
 _MEAN_GAINS = numpy.array([0.5, 0.1, 0.01])
 _CHANGE_GAINS = numpy.array([0.15, 0.02])
-_MEMORY = 0.999
+_MOMENT_DECAY = 0.999
 # The prior makes a new link's AR close to an EWMA.
-_PRIOR = 0.6 * 0.38 ** numpy.arange(ORDER)
+_PRIOR = 0.6 * 0.38 ** numpy.arange(AR_ORDER)
 _RIDGE = 30.0
 
 
@@ -44,10 +44,10 @@ def learn(links: Array, rates: Array) -> None:
     change = numpy.where(new, 0.1 * rates, abs(rates - recent[:, 0]))
     changes += numpy.maximum(_CHANGE_GAINS, evenly) * (change[:, None] - changes)
 
-    row = numpy.column_stack([recent[:, :ORDER], rates]) - means[:, 2:]
+    row = numpy.column_stack([recent[:, :AR_ORDER], rates]) - means[:, 2:]
     row /= spread(links)[:, None]
-    links["moments"] *= _MEMORY
-    links["moments"] += row[:, :ORDER, None] * row[:, None, :]
+    links["moments"] *= _MOMENT_DECAY
+    links["moments"] += row[:, :AR_ORDER, None] * row[:, None, :]
 
     means += numpy.maximum(_MEAN_GAINS, evenly) * (rates[:, None] - means)
     recent[:, 1:] = recent[:, :-1]
@@ -57,8 +57,8 @@ def learn(links: Array, rates: Array) -> None:
 def spread(links: Array) -> Array:
     """Return each link's typical rate variation (> 0), used to normalise across speeds."""
     level = links["means"][:, 2]
-    away = abs(links["recent"][:, 0] - level)
-    found: Array = 0.5 * links["changes"].sum(axis=1) + 0.05 * away + 1e-4 * level + 1e-6
+    deviation = abs(links["recent"][:, 0] - level)
+    found: Array = 0.5 * links["changes"].sum(axis=1) + 0.05 * deviation + 1e-4 * level + 1e-6
     return found
 
 
@@ -66,13 +66,13 @@ def predict(links: Array) -> Array:
     """Predict rates by link, expert (last value, EWMA, AR) and horizon."""
     recent, moments, level = links["recent"], links["moments"], links["means"][:, 2:]
     weights = numpy.linalg.solve(
-        moments[:, :, :ORDER] + _RIDGE * numpy.eye(ORDER),
-        moments[:, :, ORDER:] + _RIDGE * _PRIOR[:, None],
+        moments[:, :, :AR_ORDER] + _RIDGE * numpy.eye(AR_ORDER),
+        moments[:, :, AR_ORDER:] + _RIDGE * _PRIOR[:, None],
     )[:, :, 0]
-    path = numpy.empty((len(links), 5 + ORDER))
-    path[:, 5:] = recent[:, :ORDER] - level
+    path = numpy.empty((len(links), 5 + AR_ORDER))
+    path[:, 5:] = recent[:, :AR_ORDER] - level
     for at in range(5, 0, -1):
-        path[:, at - 1] = numpy.vecdot(weights, path[:, at : at + ORDER])
+        path[:, at - 1] = numpy.vecdot(weights, path[:, at : at + AR_ORDER])
     # The fit may be unstable, so run only five steps and clip to the observed range.
     highest = numpy.maximum(recent.max(axis=1, keepdims=True), level)
     ahead = (path[:, 4::-1] + level).clip(0, highest)

@@ -15,9 +15,9 @@ if TYPE_CHECKING:
     from novacron.dwcp.amst.transfers.outgoing import Outgoing
     from novacron.dwcp.link import Transmission
 
-MOVE_WEIGHT: Final = 64
+MIGRATION_WEIGHT: Final = 64
 """A migration has priority over files; this weight nearly preserves that under limits."""
-UNFORESEEN: Final = 0.2
+MIN_LEFT_FRACTION: Final = 0.2
 """Fraction of a migration's estimated size that always counts as remaining."""
 
 
@@ -44,18 +44,18 @@ class Flow(ABC):
     def claim(self) -> Claim: ...
 
     @abstractmethod
-    def hold(self, rate: int) -> None:
+    def set_cap(self, rate: int) -> None:
         """Cap the flow's send rate; 0 removes the cap."""
 
     def measure(self, now: float) -> None:
-        self._meter.note(now, self.sent_bytes())
+        self._meter.record(now, self.sent_bytes())
         self.rate_bps = self._meter.rate(now)
 
     def view(self) -> JsonObject:
         names = ("kind", "name", "rate_bps", "held_bps", "floor_bps", "deadline_at")
         return {name: getattr(self, name) for name in names}
 
-    def _claim(self, weight: float, left_bytes: float, limit_bps: int = 0) -> Claim:
+    def _build_claim(self, weight: float, left_bytes: float, limit_bps: int = 0) -> Claim:
         seconds = None if self.deadline_at is None else self.deadline_at - time.time()
         return Claim(weight, left_bytes, seconds, self.floor_bps, limit_bps or math.inf)
 
@@ -73,7 +73,7 @@ class TransferFlow(Flow):
             transfer.options.floor_bps,
         )
 
-    def _shrinks_to(self) -> float:
+    def _wire_ratio(self) -> float:
         """Return the ratio of wire bytes to content bytes so far."""
         coding = self._transfer.counters.coding()
         coded = (coding.raw, coding.lz4, coding.zstd, coding.delta)
@@ -81,21 +81,21 @@ class TransferFlow(Flow):
         return sum(one.wire_bytes for one in coded) / content if content else 1.0
 
     def sent_bytes(self) -> int:
-        return round(self._transfer.counters.progress().moved_bytes * self._shrinks_to())
+        return round(self._transfer.counters.progress().moved_bytes * self._wire_ratio())
 
     def claim(self) -> Claim:
         transfer = self._transfer
         # Uncompressed size: the ratio so far does not predict the rest.
-        left = max(0, transfer.counters.bytes_total - transfer.counters.arrived()[1])
-        return self._claim(self._weight, left, transfer.options.limit_bps)
+        left = max(0, transfer.counters.bytes_total - transfer.counters.completed()[1])
+        return self._build_claim(self._weight, left, transfer.options.limit_bps)
 
-    def hold(self, rate: int) -> None:
+    def set_cap(self, rate: int) -> None:
         if rate != self.held_bps:
             self.held_bps = rate
-            self._transfer.throttle.hold(rate)
+            self._transfer.throttle.set_cap(rate)
 
 
-class MoveFlow(Flow):
+class MigrationFlow(Flow):
     kind: ClassVar[str] = "move"
 
     def __init__(
@@ -123,19 +123,19 @@ class MoveFlow(Flow):
         """Return the mean rate in bytes per second since the first stream opened."""
         return self.sent_bytes() / max(time.monotonic() - self._began, 1e-3)
 
-    def close_in(self) -> None:
+    def begin_final_phase(self) -> None:
         """Remove the migration's cap for good: it would throttle the guest or extend downtime."""
         self._closing = True
-        self.hold(0)
+        self.set_cap(0)
 
     def sent_bytes(self) -> int:
         return sum(stream.progress().moved_bytes for stream in self._streams)
 
     def claim(self) -> Claim:
-        left = max(self._size_bytes - self.sent_bytes(), UNFORESEEN * self._size_bytes)
-        return self._claim(MOVE_WEIGHT, left)
+        left = max(self._size_bytes - self.sent_bytes(), MIN_LEFT_FRACTION * self._size_bytes)
+        return self._build_claim(MIGRATION_WEIGHT, left)
 
-    def hold(self, rate: int) -> None:
+    def set_cap(self, rate: int) -> None:
         before, self.held_bps = self.held_bps, 0 if self._closing else rate
         if not before and not self.held_bps:
             return

@@ -9,7 +9,7 @@ from typing import ClassVar, Final
 from novacron.database.sqlite.host_file import HostFile
 from novacron.record import Record
 
-MOST_ROWS: Final = 200_000
+MAX_ROWS: Final = 200_000
 """For all links together, about 25 MB; the oldest rows are deleted first."""
 
 
@@ -41,26 +41,26 @@ COMMIT;
     async def add(self, points: Sequence[tuple[str, Point]]) -> None:
         """Store rate samples and delete the oldest beyond the limit; raises DatabaseError."""
 
-        def work(raw: sqlite3.Connection) -> None:
+        def insert(raw: sqlite3.Connection) -> None:
             raw.executemany(
                 "INSERT OR IGNORE INTO sample (peer, at, rate, low, high) VALUES (?, ?, ?, ?, ?)",
                 [(peer, *point) for peer, point in points],
             )
             raw.execute(
                 "DELETE FROM sample WHERE number <= (SELECT max(number) FROM sample) - ?",
-                (MOST_ROWS,),
+                (MAX_ROWS,),
             )
 
-        await self._change(work)
+        await self._change(insert)
 
-    async def latest(self, count: int = MOST_ROWS) -> dict[str, list[Point]]:
+    async def latest(self, count: int = MAX_ROWS) -> dict[str, list[Point]]:
         """Return each peer's last *count* samples, oldest first; raises DatabaseError."""
         query = "SELECT at, rate, low, high FROM sample WHERE peer = ? ORDER BY at DESC LIMIT ?"
 
-        def work(raw: sqlite3.Connection) -> dict[str, list[Point]]:
+        def select(raw: sqlite3.Connection) -> dict[str, list[Point]]:
             return {
                 peer: [Point(*row) for row in raw.execute(query, (peer, count))][::-1]
                 for (peer,) in raw.execute("SELECT DISTINCT peer FROM sample").fetchall()
             }
 
-        return await self._call(work)
+        return await self._call(select)

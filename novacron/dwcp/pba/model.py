@@ -11,17 +11,17 @@ import numpy
 
 from novacron.dwcp.pba.experts import FEATURES, HORIZONS, Array
 
-HIDDEN = 32
+HIDDEN_UNITS = 32
 QUANTILES = (0.1, 0.5, 0.9)
 HEADS = (1 + len(QUANTILES), len(HORIZONS))  # the mean, then the quantiles
 SHAPES = {
-    "gates": (FEATURES + HIDDEN, 4 * HIDDEN),
-    "gate_bias": (4 * HIDDEN,),
-    "heads": (FEATURES + HIDDEN, HEADS[0] * HEADS[1]),
+    "gates": (FEATURES + HIDDEN_UNITS, 4 * HIDDEN_UNITS),
+    "gate_bias": (4 * HIDDEN_UNITS,),
+    "heads": (FEATURES + HIDDEN_UNITS, HEADS[0] * HEADS[1]),
     "head_bias": (HEADS[0] * HEADS[1],),
 }
-_LARGEST_WEIGHT = 1e3
-_LARGEST_CORRECTION = 50.0
+_MAX_WEIGHT = 1e3
+_MAX_CORRECTION_SPREADS = 50.0
 
 
 class Model:
@@ -39,7 +39,7 @@ class Model:
             array = arrays[name]
             if array.shape != shape:
                 raise ValueError(f"the array {name!r} has shape {array.shape}, expected {shape}")
-            if array.dtype.kind != "f" or not (abs(array) < _LARGEST_WEIGHT).all():
+            if array.dtype.kind != "f" or not (abs(array) < _MAX_WEIGHT).all():
                 raise ValueError(f"the array {name!r} contains invalid weights")
         return cls({name: arrays[name].astype(numpy.float32) for name in SHAPES})
 
@@ -48,12 +48,12 @@ class Model:
 
     def check(self) -> None:
         """Run a test prediction; raise ValueError if it is implausible."""
-        hidden = cell = numpy.zeros((1, HIDDEN), numpy.float32)
+        hidden = cell = numpy.zeros((1, HIDDEN_UNITS), numpy.float32)
         calm = numpy.zeros((1, FEATURES), numpy.float32)
         for _ in range(10):
             hidden, cell, _gates = self.step(calm, hidden, cell)
         heads = self.corrections(calm, hidden)[0]
-        if not (abs(heads) < _LARGEST_CORRECTION).all():
+        if not (abs(heads) < _MAX_CORRECTION_SPREADS).all():
             raise ValueError("the test prediction is far from the link's rate")
         if heads[1].mean() >= heads[3].mean():
             raise ValueError("the test prediction's 10 % quantile is not below its 90 % quantile")
@@ -62,7 +62,7 @@ class Model:
         """Run one LSTM step; return the hidden state, cell and gates (i, f, o, g)."""
         sums = numpy.concatenate([features, hidden], axis=1) @ self._weights["gates"]
         sums += self._weights["gate_bias"]
-        gates = numpy.tanh(sums).reshape(-1, 4, HIDDEN).transpose(1, 0, 2).copy()
+        gates = numpy.tanh(sums).reshape(-1, 4, HIDDEN_UNITS).transpose(1, 0, 2).copy()
         gates[:3] = 0.5 * gates[:3] + 0.5  # a sigmoid that cannot overflow
         cell = gates[1] * cell + gates[0] * gates[3]
         return gates[2] * numpy.tanh(cell), cell, gates

@@ -12,15 +12,15 @@ import numpy
 from novacron.dwcp.pba import bands
 from novacron.dwcp.pba.bands import EXPERTS, LINK, LSTM
 from novacron.dwcp.pba.buckets import Bucket
-from novacron.dwcp.pba.experts import HORIZONS, WINDOW, Array
+from novacron.dwcp.pba.experts import HORIZONS, WINDOW_SECONDS, Array
 from novacron.dwcp.pba.model import Model
 
-_JUDGED_SAMPLES = 1000
-_YOUNG_SECONDS = 10
+_SCORED_SAMPLES = 1000
+_WARM_UP_SECONDS = 10
 # After this long without load, a band's edges are halfway to half and double their value.
 _STALE_SECONDS = 3600.0
 _FIRST, _LAST = numpy.array(HORIZONS).T
-_FROM_NOW = [HORIZONS.index((1, last)) for last in (1, 5, WINDOW)]
+_FROM_NOW = [HORIZONS.index((1, last)) for last in (1, 5, WINDOW_SECONDS)]
 
 
 @dataclass(frozen=True)
@@ -64,14 +64,14 @@ class Predictor:
     def __init__(self, model: Model | None = None) -> None:
         self._model = model
         self._links: dict[str, _Link] = {}
-        self._scores: deque[list[float]] = deque(maxlen=_JUDGED_SAMPLES)
+        self._scores: deque[list[float]] = deque(maxlen=_SCORED_SAMPLES)
 
-    def use(self, model: Model | None) -> None:
+    def set_model(self, model: Model | None) -> None:
         """Switch to *model* from the next sample on; None uses only the simple experts."""
         self._model = model
         self._scores.clear()
         for link in self._links.values():
-            bands.change_model(link.record)
+            bands.reset_model_state(link.record)
 
     def observe(self, rates: Mapping[str, float]) -> dict[str, Forecast]:
         """Add one saturated second's rate (bytes/s) per link and return the new forecasts.
@@ -97,19 +97,19 @@ class Predictor:
             link.state = states[at * LINK.itemsize : (at + 1) * LINK.itemsize]
             link.bucket.observe(rate)
             link.idle_seconds = 0.0
-        return {name: self._forecast(self._links[name]) for name in rates}
+        return {name: self._build_forecast(self._links[name]) for name in rates}
 
-    def idle(self, link: str, seconds: float) -> None:
+    def record_idle(self, link: str, seconds: float) -> None:
         """Record idle *seconds* on a link, which widens its band and refills its token bucket."""
         if link in self._links and seconds > 0:
             self._links[link].idle_seconds += seconds
-            self._links[link].bucket.idle(seconds)
+            self._links[link].bucket.record_idle(seconds)
 
-    def forget(self, link: str) -> None:
+    def remove_link(self, link: str) -> None:
         self._links.pop(link, None)
 
     def forecast(self, link: str) -> Forecast | None:
-        return self._forecast(self._links[link]) if link in self._links else None
+        return self._build_forecast(self._links[link]) if link in self._links else None
 
     def transfer_time(self, link: str, size: float) -> tuple[float, float, float] | None:
         """Predict the 10, 50 and 90 % quantiles of the seconds to send *size* bytes.
@@ -119,15 +119,15 @@ class Predictor:
         if link not in self._links:
             return None
         known = self._links[link]
-        rates = _rates(known)[1:, _FROM_NOW]
+        rates = _forecast_rates(known)[1:, _FROM_NOW]
         if rates[1, -1] < 1:
             return None
         # Links drift beyond the last horizon, so a longer transfer gets a wider band.
-        windows = min(max(size / rates[1, -1] / WINDOW, 1), 8)
+        windows = min(max(size / rates[1, -1] / WINDOW_SECONDS, 1), 8)
         rates = rates[1] + (rates - rates[1]) * windows**0.2
         # Outages end, even if the 30 s band reaches down to zero.
         rates = numpy.maximum(rates, 0.05 * rates[1, -1])
-        low, median, high = sorted(_seconds(size, row, known.bucket) for row in rates)
+        low, median, high = sorted(_transfer_seconds(size, row, known.bucket) for row in rates)
         return low, median, high
 
     def quality(self) -> Quality:
@@ -136,9 +136,9 @@ class Predictor:
         *simple, learned, coverage = numpy.mean(self._scores, axis=0).tolist()
         return Quality(learned if self._model else None, min(simple), coverage, len(self._scores))
 
-    def _forecast(self, link: _Link) -> Forecast:
-        record, rates = link.record[0], _rates(link)
-        if record["age"] < _YOUNG_SECONDS:
+    def _build_forecast(self, link: _Link) -> Forecast:
+        record, rates = link.record[0], _forecast_rates(link)
+        if record["age"] < _WARM_UP_SECONDS:
             why = f"only {record['age']} s of samples"
         elif record["jumped"]:
             why = "the rate has just jumped"
@@ -153,29 +153,29 @@ class Predictor:
             fast = ((left - _FIRST + 1) / (_LAST - _FIRST + 1)).clip(0, 1)
             rates = fast * rates + (1 - fast) * numpy.minimum(rates, link.bucket.low)
             why += f"; token bucket empty after {left:.0f} s of load"
-        if link.idle_seconds >= WINDOW:
+        if link.idle_seconds >= WINDOW_SECONDS:
             why += f"; no load for {link.idle_seconds:.0f} s"
         mean, q10, q50, q90 = map(tuple, rates[:, :6].tolist())
         return Forecast(mean, q10, q50, q90, EXPERTS[record["expert"]], why)
 
 
-def _rates(link: _Link) -> Array:
+def _forecast_rates(link: _Link) -> Array:
     """Return a link's forecast rates by head and horizon, assuming that tokens remain."""
     rates: Array = link.record["forecast"][0].copy()
     if link.idle_seconds:
         # While idle, the short-term forecast decays to the 30 s one.
-        passed = min(link.idle_seconds / WINDOW, 1.0)
+        passed = min(link.idle_seconds / WINDOW_SECONDS, 1.0)
         rates += passed * (rates[:, _FROM_NOW[-1:]] - rates)
         if link.bucket.throttled:
             # The lower edge stays, since a drop may have had another cause.
             rates[[0, 2, 3]] = numpy.maximum(rates[[0, 2, 3]], link.bucket.high)
-        doubt = 1 + link.idle_seconds / (link.idle_seconds + _STALE_SECONDS)
-        rates[1] /= doubt
-        rates[3] *= doubt
+        widening = 1 + link.idle_seconds / (link.idle_seconds + _STALE_SECONDS)
+        rates[1] /= widening
+        rates[3] *= widening
     return rates
 
 
-def _seconds(size: float, rates: Array, bucket: Bucket) -> float:
+def _transfer_seconds(size: float, rates: Array, bucket: Bucket) -> float:
     """Return the seconds to send *size* bytes at the mean *rates* of the next 1, 5 and 30 s."""
     sent = numpy.maximum.accumulate(rates * _LAST[_FROM_NOW])
     seconds = float(numpy.interp(size, [0, *sent], [0, *_LAST[_FROM_NOW]]))

@@ -18,28 +18,28 @@ from novacron.dwcp.amst.transfers.outgoing import Outgoing
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.link import Link
 from novacron.dwcp.pba.allocation import Allocator, Claim, allocate
-from novacron.dwcp.pba.flows import Flow, MoveFlow, TransferFlow
-from novacron.dwcp.pba.history import MOST_ROWS
-from novacron.dwcp.pba.outlook import Band, Outlook, Prediction
-from novacron.dwcp.pba.samples import Gauge, Sample
+from novacron.dwcp.pba.flows import Flow, MigrationFlow, TransferFlow
+from novacron.dwcp.pba.forecasts import Band, LinkForecasts, Prediction
+from novacron.dwcp.pba.history import MAX_ROWS
+from novacron.dwcp.pba.samples import LinkSampler, Sample
 
 if TYPE_CHECKING:
     from novacron.dwcp.pba.model import Model
 
 logger = logging.getLogger("novacron.dwcp")
 
-LOOKS: Final = 8
+POLLS_PER_SECOND: Final = 8
 """For links that are sending."""
-SAVE_EVERY: Final = 10
-FRESH: Final = 3600
+SAVE_INTERVAL_SECONDS: Final = 10
+FRESH_SECONDS: Final = 3600
 """How long a link's samples stay valid."""
-FEWEST: Final = 3
+MIN_FRESH_SAMPLES: Final = 3
 """Fresh samples required for a transfer time estimate."""
-AT_LIMIT: Final = 0.8
+AT_LIMIT_FRACTION: Final = 0.8
 """Fraction of ``dwcp.amst.limit_bps`` above which that limit is the bottleneck."""
-SENDING: Final = 16 << 10
+SENDING_BYTES_PER_SECOND: Final = 16 << 10
 """Rates above this are more than keep-alives."""
-_QUIET: Final = Sample(0.0, False)
+_IDLE_SAMPLE: Final = Sample(0.0, False)
 
 
 class Pba:
@@ -55,90 +55,99 @@ class Pba:
         self._settings = settings
         self._links = links
         self._transfers = transfers
-        self._outlook = Outlook(directory)
-        self._gauges: dict[Link, Gauge] = {}
+        self._forecasts = LinkForecasts(directory)
+        self._samplers: dict[Link, LinkSampler] = {}
         self._samples: dict[str, Sample] = {}
         self._allocators: dict[str, Allocator] = {}
-        self._sent: dict[Outgoing, Flow] = {}
-        self._moves: dict[str, MoveFlow] = {}
+        self._transfer_flows: dict[Outgoing, Flow] = {}
+        self._migrations: dict[str, MigrationFlow] = {}
         self._running = trio.Lock()
 
     # For the models ------------------------------------------------------------------------------
 
-    async def use(self, model: Model | None) -> None:
+    async def set_model(self, model: Model | None) -> None:
         """Switch the prediction model; None uses only the simple experts."""
-        await self._outlook.use(model)
+        await self._forecasts.set_model(model)
 
     def quality(self) -> dict[str, Any]:
         """Return the predictor's accuracy and last latency; empty before the first sample."""
-        return self._outlook.quality
+        return self._forecasts.quality
 
     async def series(self) -> dict[str, list[float]]:
         """Return the stored rates of saturated seconds by peer, oldest first."""
-        stored = await self._outlook.stored(MOST_ROWS)
+        stored = await self._forecasts.flush_and_read(MAX_ROWS)
         return {peer: [point.rate_bps for point in points] for peer, points in stored.items()}
 
-    async def wanted(self) -> None:
+    async def wait_until_needed(self) -> None:
         """Wait until a link first needs a bandwidth prediction."""
-        await self._outlook.wanted.wait()
+        await self._forecasts.needed.wait()
 
     # For migrations ------------------------------------------------------------------------------
 
     @contextlib.contextmanager
-    def carrying(self, id: str, flow: MoveFlow) -> Iterator[None]:
+    def register_migration(self, id: str, flow: MigrationFlow) -> Iterator[None]:
         """Give a migration's *flow* a share of its link for the duration of the context."""
-        self._moves[id] = flow
+        self._migrations[id] = flow
         try:
             yield
         finally:
-            del self._moves[id]
+            del self._migrations[id]
 
-    def attach(self, stream: ByteStream) -> None:
+    def attach_stream(self, stream: ByteStream) -> None:
         """Add *stream* to the migration whose id ends its service name, if any."""
-        flow = self._moves.get(stream.service.rpartition(".")[2])
+        flow = self._migrations.get(stream.service.rpartition(".")[2])
         if flow is not None and stream.sending is not None:
             flow.add(stream.sending)
 
-    async def rate(self, peer: str, size: float) -> Band | None:
+    async def predict_rate(self, peer: str, size: float) -> Band | None:
         """Predict the link's bytes per second for sending *size* bytes; None without fresh data."""
         # Samples that end in an outage do not describe a link that has recovered.
-        if not self._is_fresh(peer, FEWEST) or not self._outlook.recent[peer][-1].rate_bps:
+        if (
+            not self._is_fresh(peer, MIN_FRESH_SAMPLES)
+            or not self._forecasts.recent[peer][-1].rate_bps
+        ):
             return None
-        await self._outlook.refresh()
+        await self._forecasts.refresh()
         size = max(size, 1.0)
-        took = await self._outlook.seconds(peer, size)
+        took = await self._forecasts.transfer_seconds(peer, size)
         if took is None:
             return None
         return Band(*(max(1.0, size / max(seconds, 1e-12)) for seconds in reversed(took)))
 
-    def part(self, peer: str, claim: Claim, rate: Band) -> float:
+    def expected_share(self, peer: str, claim: Claim, rate: Band) -> float:
         """Return the fraction of the link that a new *claim* would get beside current flows."""
-        claims = [flow.claim() for flow in self._flows().get(peer, ())]
+        claims = [flow.claim() for flow in self._flows_by_peer().get(peer, ())]
         return allocate([*claims, claim], rate.low, rate.median)[-1] / rate.median
 
-    def backlog(self, peer: str) -> int:
+    def in_flight_bytes(self, peer: str) -> int:
         """Return the bytes in flight to *peer*, which new data must wait behind."""
-        return self._samples.get(peer, _QUIET).in_flight
+        return self._samples.get(peer, _IDLE_SAMPLE).in_flight
 
     # For operators -------------------------------------------------------------------------------
 
     async def view(self, history: int) -> list[JsonObject]:
         """Return the status of each open or measured link, with its last *history* samples."""
-        await self._outlook.refresh()
-        flows = self._flows()
+        await self._forecasts.refresh()
+        flows = self._flows_by_peer()
         present = {link.peer for link in self._links()}
         found = []
-        for peer in sorted(present | self._outlook.recent.keys()):
-            sample = self._samples.get(peer, _QUIET)
-            points = list(self._outlook.recent.get(peer, ()))
-            state = "full" if sample.loaded else "sending" if sample.rate > SENDING else "idle"
+        for peer in sorted(present | self._forecasts.recent.keys()):
+            sample = self._samples.get(peer, _IDLE_SAMPLE)
+            points = list(self._forecasts.recent.get(peer, ()))
+            state = (
+                "full"
+                if sample.loaded
+                else "sending"
+                if sample.rate > SENDING_BYTES_PER_SECOND
+                else "idle"
+            )
             found.append(
                 {
                     "peer": peer,
                     "state": state,
                     "rate_bps": sample.rate,
                     "measured_at": points[-1].at if points else None,
-                    **_described(self._outlook.predictions.get(peer)),
+                    **_describe_prediction(self._forecasts.predictions.get(peer)),
                     "flows": [flow.view() for flow in flows.get(peer, ())],
                     "history": [one._asdict() for one in points[max(0, len(points) - history) :]],
                 }
@@ -151,74 +160,76 @@ class Pba:
         """Sample, forecast and allocate until cancelled; transfers do not depend on it."""
         async with self._running:  # the fallback's call may still be running
             try:
-                await self._outlook.load()
+                await self._forecasts.load()
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._keep_history)
-                    await self._steer()
+                    nursery.start_soon(self._save_history_loop)
+                    await self._control_loop()
             finally:
                 with trio.CancelScope(shield=True):
-                    await self._outlook.close()
+                    await self._forecasts.close()
 
-    async def _keep_history(self) -> None:
-        await self.wanted()
+    async def _save_history_loop(self) -> None:
+        await self.wait_until_needed()
         while True:
-            await trio.sleep(SAVE_EVERY)
-            await self._outlook.save()
+            await trio.sleep(SAVE_INTERVAL_SECONDS)
+            await self._forecasts.save()
 
-    async def _steer(self) -> None:
+    async def _control_loop(self) -> None:
         failing = False
         began = trio.current_time()
         while True:
             try:
-                await self._sample(began)
+                await self._sample_links(began)
                 began = trio.current_time()
                 rates = {peer: one.rate for peer, one in self._samples.items() if one.loaded}
                 if rates:
-                    await self._outlook.observe(rates)
-                self._share(began)
+                    await self._forecasts.observe(rates)
+                self._allocate_rates(began)
                 failing = False
             except Exception:
                 if not failing:
                     logger.exception("bandwidth prediction failed; sharing links by weight")
                 failing = True
-                for flow in (*self._sent.values(), *self._moves.values()):
-                    flow.hold(0)
+                for flow in (*self._transfer_flows.values(), *self._migrations.values()):
+                    flow.set_cap(0)
                 await trio.sleep(1)
 
-    async def _sample(self, began: float) -> None:
+    async def _sample_links(self, began: float) -> None:
         """Poll the links until one second after *began*, then take their samples."""
-        gauges = self._gauges = {
-            link: self._gauges.get(link) or Gauge(trio.current_time(), link.statistics())
+        samplers = self._samplers = {
+            link: self._samplers.get(link) or LinkSampler(trio.current_time(), link.statistics())
             for link in self._links()
         }
         busy = {
-            *self._flows(),
-            *(peer for peer, one in self._samples.items() if one.rate > SENDING),
+            *self._flows_by_peer(),
+            *(peer for peer, one in self._samples.items() if one.rate > SENDING_BYTES_PER_SECOND),
         }
-        sending = [link for link in gauges if link.peer in busy]
-        for look in range(1 if sending else LOOKS, LOOKS + 1):
-            await trio.sleep_until(began + look / LOOKS)
-            for link in sending if look < LOOKS else gauges:
-                gauges[link].look(link.statistics())
+        sending = [link for link in samplers if link.peer in busy]
+        for poll in range(1 if sending else POLLS_PER_SECOND, POLLS_PER_SECOND + 1):
+            await trio.sleep_until(began + poll / POLLS_PER_SECOND)
+            for link in sending if poll < POLLS_PER_SECOND else samplers:
+                samplers[link].poll(link.statistics())
                 await trio.lowlevel.checkpoint()
-        samples = {link.peer: gauge.take(trio.current_time()) for link, gauge in gauges.items()}
+        samples = {
+            link.peer: gauge.take_sample(trio.current_time()) for link, gauge in samplers.items()
+        }
         limit = self._settings().amst.limit_bps
-        if limit and sum(one.rate for one in samples.values()) >= AT_LIMIT * limit:
+        if limit and sum(one.rate for one in samples.values()) >= AT_LIMIT_FRACTION * limit:
             # The node's limit is the bottleneck: links that use their share count as saturated.
             for peer, one in samples.items():
-                if one.rate >= AT_LIMIT * limit / max(1, len(sending)):
+                if one.rate >= AT_LIMIT_FRACTION * limit / max(1, len(sending)):
                     samples[peer] = one._replace(loaded=True)
         self._samples = samples
 
-    def _share(self, now: float) -> None:
-        by_peer = self._flows()
+    def _allocate_rates(self, now: float) -> None:
+        by_peer = self._flows_by_peer()
         self._allocators = {peer: self._allocators.get(peer) or Allocator() for peer in by_peer}
         for peer, flows in by_peer.items():
-            sample = self._samples.get(peer, _QUIET)
+            sample = self._samples.get(peer, _IDLE_SAMPLE)
             low, median = sample.rate / 2, sample.rate
-            known = self._outlook.predictions.get(peer)
+            known = self._forecasts.predictions.get(peer)
             if known is not None and self._is_fresh(peer, 1):
-                low, median = known.planned_on
+                low, median = known.planning_rates
             claims = [flow.claim() for flow in flows]
             claims = [one._replace(left_bytes=one.left_bytes + sample.in_flight) for one in claims]
             limits = self._allocators[peer].limits(
@@ -230,33 +241,37 @@ class Pba:
             )
             for flow, limit in zip(flows, limits, strict=True):
                 flow.measure(now)
-                flow.hold(limit)
+                flow.set_cap(limit)
 
-    def _flows(self) -> dict[str, list[Flow]]:
+    def _flows_by_peer(self) -> dict[str, list[Flow]]:
         """Return the active flows by peer, oldest first."""
         weights = self._settings().acp.weights
-        before, self._sent = self._sent, {}
+        before, self._transfer_flows = self._transfer_flows, {}
         for one in self._transfers():
             if isinstance(one, Outgoing) and one.state == "moving":
                 weight = getattr(weights, one.options.traffic.name.lower())
-                self._sent[one] = before.pop(one) if one in before else TransferFlow(one, weight)
+                self._transfer_flows[one] = (
+                    before.pop(one) if one in before else TransferFlow(one, weight)
+                )
         for flow in before.values():
-            flow.hold(0)
+            flow.set_cap(0)
         found: dict[str, list[Flow]] = {}
         for flow in sorted(
-            (*self._sent.values(), *self._moves.values()), key=lambda one: one.since
+            (*self._transfer_flows.values(), *self._migrations.values()), key=lambda one: one.since
         ):
             found.setdefault(flow.peer, []).append(flow)
         return found
 
     def _is_fresh(self, peer: str, count: int) -> bool:
-        points = self._outlook.recent.get(peer)
+        points = self._forecasts.recent.get(peer)
         return (
-            points is not None and len(points) >= count and time.time() - points[-count].at < FRESH
+            points is not None
+            and len(points) >= count
+            and time.time() - points[-count].at < FRESH_SECONDS
         )
 
 
-def _described(known: Prediction | None) -> JsonObject:
+def _describe_prediction(known: Prediction | None) -> JsonObject:
     if known is None:
         return {
             "band": None,

@@ -12,24 +12,24 @@ import numpy
 
 from novacron.dwcp.pba import bands, experts
 from novacron.dwcp.pba.experts import FEATURES, HORIZONS, Array
-from novacron.dwcp.pba.model import HEADS, HIDDEN, QUANTILES, SHAPES, Model
+from novacron.dwcp.pba.model import HEADS, HIDDEN_UNITS, QUANTILES, SHAPES, Model
 
-SHORTEST_SERIES = 20
-FEWEST_SAMPLES = 200
+MIN_SERIES_SAMPLES = 20
+MIN_SAMPLES = 200
 EPOCHS = 30
 
-_PIECE = 1500  # long series are split so that their pieces can be replayed in parallel
-_LANES, _UNROLLED = 64, 24
-_RATE, _DECAY = 0.006, 0.15
+_PIECE_SAMPLES = 1500  # long series are split so that their pieces can be replayed in parallel
+_LANES, _UNROLL_STEPS = 64, 24
+_LEARNING_RATE, _WEIGHT_DECAY = 0.006, 0.15
 _LEVELS = numpy.array(QUANTILES, numpy.float32)[:, None]
 # Planning uses the median, and rates are updated every second.
 _IMPORTANCE = numpy.outer([0.15, 1, 2, 1], [4, 0.5, 0.3, 0.3, 0.5, 0.4, 0.5]).astype(numpy.float32)
-_HUBER = 5.0
+_HUBER_DELTA = 5.0
 
 
-def learned_length(length: int) -> int:
+def training_length(length: int) -> int:
     """Return how many leading samples of a series are used for training; the rest validate."""
-    return length * 4 // 5 if length >= SHORTEST_SERIES else 0
+    return length * 4 // 5 if length >= MIN_SERIES_SAMPLES else 0
 
 
 def train(
@@ -46,19 +46,19 @@ def train(
     Raises:
       ValueError: there are too few samples, or one is negative or not finite.
     """
-    usable = [numpy.asarray(rates, float) for rates in series if learned_length(len(rates))]
-    if (count := sum(map(len, usable))) < FEWEST_SAMPLES:
+    usable = [numpy.asarray(rates, float) for rates in series if training_length(len(rates))]
+    if (count := sum(map(len, usable))) < MIN_SAMPLES:
         raise ValueError(
-            f"training needs {FEWEST_SAMPLES} seconds of saturated link samples, in series of at least {SHORTEST_SERIES}, but found {count}"
+            f"training needs {MIN_SAMPLES} seconds of saturated link samples, in series of at least {MIN_SERIES_SAMPLES}, but found {count}"
         )
     if not all(numpy.isfinite(rates).all() and rates.min() >= 0 for rates in usable):
         raise ValueError("a sample is negative or not finite")
-    examples = _examples([rates[: learned_length(len(rates))] for rates in usable])
+    examples = _build_examples([rates[: training_length(len(rates))] for rates in usable])
     model = _fit(examples, numpy.random.default_rng(seed), epochs, progress)
-    return model, {"samples": len(examples[0]), **judge(model, usable)}
+    return model, {"samples": len(examples[0]), **evaluate(model, usable)}
 
 
-def judge(model: Model, series: Sequence[Array]) -> dict[str, float]:
+def evaluate(model: Model, series: Sequence[Array]) -> dict[str, float]:
     """Evaluate the ungated model's one-second predictions on the last 20 % of each series."""
 
     def step(links: Array, rates: Array) -> Array:
@@ -68,8 +68,8 @@ def judge(model: Model, series: Sequence[Array]) -> dict[str, float]:
     warm_up = 200
     pieces, skipped = [], []
     for rates in series:
-        for start in range(learned_length(len(rates)), len(rates), _PIECE):
-            pieces.append(rates[max(start - warm_up, 0) : start + _PIECE])
+        for start in range(training_length(len(rates)), len(rates), _PIECE_SAMPLES):
+            pieces.append(rates[max(start - warm_up, 0) : start + _PIECE_SAMPLES])
             skipped.append(min(start, warm_up))
     replayed = zip(bands.replay(pieces, step), skipped, strict=True)
     scores = numpy.concatenate([rows[skip:] for rows, skip in replayed])
@@ -83,7 +83,7 @@ def judge(model: Model, series: Sequence[Array]) -> dict[str, float]:
     }
 
 
-def _examples(series: Sequence[Array]) -> list[Array]:
+def _build_examples(series: Sequence[Array]) -> list[Array]:
     """Build per-second training examples: features, AR errors, weights and continuation flags."""
 
     def step(links: Array, rates: Array) -> Array:
@@ -94,7 +94,7 @@ def _examples(series: Sequence[Array]) -> list[Array]:
     pieces = [
         piece
         for rates in series
-        for piece in numpy.array_split(rates, math.ceil(len(rates) / _PIECE))
+        for piece in numpy.array_split(rates, math.ceil(len(rates) / _PIECE_SAMPLES))
     ]
     first, last = numpy.array(HORIZONS).T
     found = []
@@ -105,7 +105,7 @@ def _examples(series: Sequence[Array]) -> list[Array]:
         # Weight errors by bytes within a piece, but not by speed between pieces.
         weights = (now + last < len(rates)) * numpy.minimum(unit / unit.mean(), 10)
         # Favour short series over long ones, and variable ones over flat ones.
-        weights *= (_PIECE / len(rates) * unit.mean() / (rates.mean() + 1)) ** 0.3
+        weights *= (_PIECE_SAMPLES / len(rates) * unit.mean() / (rates.mean() + 1)) ** 0.3
         found.append((features, (sent / (last - first + 1) - base) / unit, weights, now > 0))
     return [numpy.concatenate(column, dtype=numpy.float32) for column in zip(*found, strict=True)]
 
@@ -114,7 +114,7 @@ def initial_weights(random: numpy.random.Generator) -> dict[str, Array]:
     """Return initial LSTM weights that reproduce the AR prediction with a band around it."""
     weights = {name: numpy.zeros(shape, numpy.float32) for name, shape in SHAPES.items()}
     weights["gates"][:] = random.normal(0, 0.1, SHAPES["gates"])
-    weights["gate_bias"][HIDDEN : 2 * HIDDEN] = numpy.linspace(-0.5, 1.5, HIDDEN)
+    weights["gate_bias"][HIDDEN_UNITS : 2 * HIDDEN_UNITS] = numpy.linspace(-0.5, 1.5, HIDDEN_UNITS)
     weights["head_bias"][:] = numpy.repeat([0, -1.5, 0, 1.5], HEADS[1])
     return weights
 
@@ -128,31 +128,35 @@ def _fit(
     weights = initial_weights(random)
     moments = {name: numpy.zeros((2, *shape), numpy.float32) for name, shape in SHAPES.items()}
     count = len(examples[0])
-    steps = epochs * math.ceil(count / (_LANES * _UNROLLED))
-    places = random.integers(count, size=_LANES)
-    memory = numpy.zeros((2, _LANES, HIDDEN), numpy.float32)
+    steps = epochs * math.ceil(count / (_LANES * _UNROLL_STEPS))
+    positions = random.integers(count, size=_LANES)
+    memory = numpy.zeros((2, _LANES, HIDDEN_UNITS), numpy.float32)
     for step in range(1, steps + 1):
-        at = (places + numpy.arange(_UNROLLED)[:, None]) % count
+        at = (positions + numpy.arange(_UNROLL_STEPS)[:, None]) % count
         slopes = gradients(weights, memory, *(column[at] for column in examples))
-        rate = _RATE * (1 - (step - 1) / steps)
+        rate = _LEARNING_RATE * (1 - (step - 1) / steps)
         for name, slope in slopes.items():
             mean, square = moments[name]
             mean += 0.1 * (slope - mean)
             square += 0.01 * (slope**2 - square)
             move = mean / (1 - 0.9**step) / (numpy.sqrt(square / (1 - 0.99**step)) + 1e-8)
-            weights[name] -= rate * (move + (_DECAY * weights[name] if slope.ndim > 1 else 0))
+            weights[name] -= rate * (
+                move + (_WEIGHT_DECAY * weights[name] if slope.ndim > 1 else 0)
+            )
         # Restart some lanes elsewhere with no state, as happens to a link when its model changes.
         moved = random.random(_LANES) < 0.1
-        places = numpy.where(moved, random.integers(count, size=_LANES), places + _UNROLLED)
+        positions = numpy.where(
+            moved, random.integers(count, size=_LANES), positions + _UNROLL_STEPS
+        )
         memory[:, moved] = 0
         if progress is not None and (step % 20 == 0 or step == steps):
             progress(step / steps)
     return Model(weights)
 
 
-def _loss_slopes(errors: Array) -> Array:
+def _loss_gradients(errors: Array) -> Array:
     """Return the derivatives of the Huber loss (mean) and the pinball loss (quantiles)."""
-    slopes: Array = errors.clip(-_HUBER, _HUBER)
+    slopes: Array = errors.clip(-_HUBER_DELTA, _HUBER_DELTA)
     slopes[..., 1:, :] = (errors[..., 1:, :] > 0) - _LEVELS
     slopes *= _IMPORTANCE
     return slopes
@@ -178,9 +182,9 @@ def gradients(
     memory[:] = hidden, cell
 
     errors = model.corrections(features, after) - targets[:, :, None]
-    d_heads = (_loss_slopes(errors) * counts[:, :, None]).reshape(*features.shape[:2], -1)
+    d_heads = (_loss_gradients(errors) * counts[:, :, None]).reshape(*features.shape[:2], -1)
     d_after = d_heads @ weights["heads"][FEATURES:].T
-    d_gates = numpy.empty((*features.shape[:2], 4 * HIDDEN), hidden.dtype)
+    d_gates = numpy.empty((*features.shape[:2], 4 * HIDDEN_UNITS), hidden.dtype)
     d_hidden = d_cell = numpy.zeros_like(hidden)
     for second in reversed(range(len(features))):
         old, squashed, gates = tape[second]
@@ -197,13 +201,13 @@ def gradients(
         d_hidden = d_gates[second] @ weights["gates"][FEATURES:].T * continues[second]
         d_cell = d_cell * gates[1] * continues[second]
 
-    def of_matrix(states: Array, slopes: Array) -> Array:
+    def matrix_gradient(states: Array, slopes: Array) -> Array:
         inputs = numpy.concatenate([features, states], axis=2)
         return numpy.tensordot(inputs, slopes, ([0, 1], [0, 1]))
 
     return {
-        "gates": of_matrix(before, d_gates),
+        "gates": matrix_gradient(before, d_gates),
         "gate_bias": d_gates.sum(axis=(0, 1)),
-        "heads": of_matrix(after, d_heads),
+        "heads": matrix_gradient(after, d_heads),
         "head_bias": d_heads.sum(axis=(0, 1)),
     }

@@ -7,7 +7,7 @@ from typing import Final
 from novacron.environment.path import PathMeasure
 from novacron.observe import Counter, Gauge
 
-MOST_PEERS: Final = 64
+MAX_PEERS: Final = 64
 """``/api/v1/mode`` lists all peers."""
 
 MODE = Gauge(
@@ -38,12 +38,12 @@ LOSS = Gauge(
     "Fraction of segments to a peer that were lost in the last minute.",
     ("peer",),
 )
-_OF_PATHS: Final = (ROUND_TRIP, JITTER, LOSS)
+_PATH_GAUGES: Final = (ROUND_TRIP, JITTER, LOSS)
 
 
-def show_path(measure: PathMeasure) -> None:
+def set_path_metrics(measure: PathMeasure) -> None:
     labels = (measure.peer,)
-    if labels not in ROUND_TRIP.values and len(ROUND_TRIP.values) >= MOST_PEERS:
+    if labels not in ROUND_TRIP.values and len(ROUND_TRIP.values) >= MAX_PEERS:
         return
     ROUND_TRIP.set(measure.rtt_us / 1e6, measure.peer)
     JITTER.set(measure.jitter_us / 1e6, measure.peer)
@@ -53,6 +53,6 @@ def show_path(measure: PathMeasure) -> None:
         LOSS.remove(measure.peer)
 
 
-def hide_path(peer: str) -> None:
-    for family in _OF_PATHS:
+def remove_path_metrics(peer: str) -> None:
+    for family in _PATH_GAUGES:
         family.remove(peer)

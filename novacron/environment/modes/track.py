@@ -8,23 +8,23 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from novacron.environment.modes.core import Scores, explain, leader, score
+from novacron.environment.modes.core import Scores, choose_mode, explain_mode, score_path
 from novacron.environment.path import DATACENTER, HYBRID, PathMeasure
 from novacron.record import Record
 
 AUTO: Final = "auto"
-CONFIRMED: Final = 3
+CONFIRMATION_ROUNDS: Final = 3
 """Rounds that a new mode must lead. After a route change, the window mixes old and new samples."""
-JUMP: Final = 2.0
-JUMP_US: Final = 1_000.0
+RTT_JUMP_FACTOR: Final = 2.0
+RTT_JUMP_US: Final = 1_000.0
 """A round trip that differs from the window's by both of these suggests a route change."""
-SHOWN: Final = 3
+MAX_LISTED_NAMES: Final = 3
 
 
-class Rules(Record):
+class DetectionRules(Record):
     samples: int = 10
     hysteresis: float = 0.1
-    cool_down: float = 30.0
+    cool_down_seconds: float = 30.0
 
 
 class Mode(Record):
@@ -52,7 +52,7 @@ class PathMode(Record):
     measure: PathMeasure
 
 
-class Holder:
+class Debouncer:
     """Debounces a mode name: switches only after *confirmed* consecutive offers and a cool-down."""
 
     def __init__(self, cool_down: float, confirmed: int) -> None:
@@ -64,7 +64,7 @@ class Holder:
         self.challenger: str | None = None
 
     @property
-    def doubtful(self) -> bool:
+    def is_unconfirmed(self) -> bool:
         """Whether a different name was offered but is not confirmed yet."""
         return self.challenger is not None and self._rounds < self._confirmed
 
@@ -84,12 +84,12 @@ class Holder:
         return True
 
 
-class PathTrack:
+class PathModeTracker:
     """The mode of one path over time."""
 
-    def __init__(self, rules: Rules) -> None:
+    def __init__(self, rules: DetectionRules) -> None:
         self._rules = rules
-        self._holder = Holder(rules.cool_down, CONFIRMED)
+        self._debouncer = Debouncer(rules.cool_down_seconds, CONFIRMATION_ROUNDS)
         self.measure: PathMeasure | None = None
         self.scores: Scores | None = None
 
@@ -98,56 +98,56 @@ class PathTrack:
         self.measure = measure
         if measure.same_host or measure.samples < self._rules.samples:
             return False
-        self.scores = score(measure, rdma=rdma)
-        return self._holder.offer(
-            leader(self.scores, self._holder.name, self._rules.hysteresis), now
+        self.scores = score_path(measure, rdma=rdma)
+        return self._debouncer.offer(
+            choose_mode(self.scores, self._debouncer.name, self._rules.hysteresis), now
         )
 
-    def is_near(self, newest_us: float) -> bool:
+    def may_change(self, newest_us: float) -> bool:
         """Return whether a new mode awaits confirmation or the latest round trip is an outlier."""
         measure = self.measure
-        if measure is None or measure.same_host or self._holder.name is None:
+        if measure is None or measure.same_host or self._debouncer.name is None:
             return False
-        if self._holder.doubtful:
+        if self._debouncer.is_unconfirmed:
             return True
         low, high = sorted((newest_us, measure.min_rtt_us))
-        return high > low * JUMP and high - low > JUMP_US
+        return high > low * RTT_JUMP_FACTOR and high - low > RTT_JUMP_US
 
     @property
     def name(self) -> str | None:
-        return self._holder.name
+        return self._debouncer.name
 
     def as_mode(self, measure: PathMeasure) -> PathMode:
-        name = self._holder.name
+        name = self._debouncer.name
         if measure.same_host:
             why = "the peer is on this host, so the path says nothing about the network"
         elif name is None or self.scores is None:
             why = f"{measure.samples} of {self._rules.samples} round trips so far"
         else:
-            why = explain(self.scores, name)
+            why = explain_mode(self.scores, name)
         return PathMode(
             measure.peer,
             None if measure.same_host else name,
             why,
-            self._holder.since,
+            self._debouncer.since,
             self.scores,
             measure,
         )
 
 
-class NodeTrack:
+class NodeModeTracker:
     """The node's mode over time. *configured* is ``dwcp.mode``; unless auto, it is forced."""
 
-    def __init__(self, rules: Rules, wanted: str, now: float) -> None:
+    def __init__(self, rules: DetectionRules, configured: str, now: float) -> None:
         self._rules = rules
-        self._wanted = wanted
-        self._holder = Holder(rules.cool_down, 1)
+        self._configured = configured
+        self._debouncer = Debouncer(rules.cool_down_seconds, 1)
         self._was_measured = False
         self._devices = HYBRID, "the devices have not been probed yet"
         self.mode = Mode(HYBRID, False, False, "", now)
         self.review({}, now)
 
-    def know_devices(self, name: str, why: str) -> None:
+    def set_device_mode(self, name: str, why: str) -> None:
         """Set the mode that the devices suggest, used while no path is measured."""
         self._devices = name, why
 
@@ -157,50 +157,52 @@ class NodeTrack:
         A change between measured and unmeasured counts as a change.
         """
         before = self.mode
-        name, why = combine(paths) if paths else self._devices
+        name, why = combine_path_modes(paths) if paths else self._devices
         if not self._was_measured:
             # An unmeasured mode is not subject to the cool-down.
-            self._holder = Holder(self._rules.cool_down, 1)
+            self._debouncer = Debouncer(self._rules.cool_down_seconds, 1)
             self._was_measured = bool(paths)
-        self._holder.offer(name, now)
-        held = self._holder.name or name
+        self._debouncer.offer(name, now)
+        held = self._debouncer.name or name
         measured = bool(paths)
         if not paths:
             why = f"no path to another host is measured; {why}"
         if held != name:
             measured = before.measured
-            why = f"{why}: {name}; staying {held} until the {self._rules.cool_down:g} s cool-down ends"
-        forced = self._wanted != AUTO
+            why = f"{why}: {name}; staying {held} until the {self._rules.cool_down_seconds:g} s cool-down ends"
+        forced = self._configured != AUTO
         if forced:
             found = held if measured else f"{held}, unmeasured"
             why = f"forced by dwcp.mode; otherwise {found} ({why})"
-            held = self._wanted
+            held = self._configured
         since = before.since if before.name == held else now
         self.mode = Mode(held, measured, forced, why, since)
         changed = (before.name, before.measured) != (held, measured)
         return self.mode if changed else None
 
 
-def combine(paths: Mapping[str, str]) -> tuple[str, str]:
+def combine_path_modes(paths: Mapping[str, str]) -> tuple[str, str]:
     """Return a node's mode and the reason, given the mode of at least one path by peer."""
     kinds = {mode: sorted(peer for peer in paths if paths[peer] == mode) for mode in paths.values()}
     if len(kinds) == 1:
         (name,) = kinds
-        return name, f"{_paths(kinds[name])} {'is' if len(paths) == 1 else 'are'} {name}"
-    return HYBRID, "; ".join(f"{_paths(kinds[name])}: {name}" for name in sorted(kinds))
+        return name, f"{_describe_paths(kinds[name])} {'is' if len(paths) == 1 else 'are'} {name}"
+    return HYBRID, "; ".join(f"{_describe_paths(kinds[name])}: {name}" for name in sorted(kinds))
 
 
-def from_devices(rdma: Iterable[str] | None, fastest_bps: int | None) -> tuple[str, str]:
+def mode_from_devices(
+    rdma: Iterable[str] | None, link_bits_per_second: int | None
+) -> tuple[str, str]:
     """Return the mode that a node's RDMA devices and fastest link suggest, and the reason."""
     devices = sorted(rdma or ())
     if devices:
-        return DATACENTER, f"this node has RDMA: {', '.join(devices[:SHOWN])}"
-    if fastest_bps is not None and fastest_bps >= 10 * 10**9:
-        return DATACENTER, f"this node has a link of {fastest_bps / 1e9:.3g} Gbit/s"
+        return DATACENTER, f"this node has RDMA: {', '.join(devices[:MAX_LISTED_NAMES])}"
+    if link_bits_per_second is not None and link_bits_per_second >= 10 * 10**9:
+        return DATACENTER, f"this node has a link of {link_bits_per_second / 1e9:.3g} Gbit/s"
     return HYBRID, "no device of this node indicates a datacenter"
 
 
-def _paths(peers: list[str]) -> str:
-    named = ", ".join(peer[:8] for peer in peers[:SHOWN])
-    more = f" and {len(peers) - SHOWN} more" if len(peers) > SHOWN else ""
+def _describe_paths(peers: list[str]) -> str:
+    named = ", ".join(peer[:8] for peer in peers[:MAX_LISTED_NAMES])
+    more = f" and {len(peers) - MAX_LISTED_NAMES} more" if len(peers) > MAX_LISTED_NAMES else ""
     return f"{len(peers)} {'path' if len(peers) == 1 else 'paths'} ({named}{more})"

@@ -14,40 +14,40 @@ from novacron.config.schema import DwcpSettings
 from novacron.environment.modes import metrics
 from novacron.environment.modes.core import MODES
 from novacron.environment.modes.track import (
+    DetectionRules,
     Mode,
-    NodeTrack,
+    NodeModeTracker,
     PathMode,
-    PathTrack,
-    Rules,
-    from_devices,
+    PathModeTracker,
+    mode_from_devices,
 )
 from novacron.environment.path import PathMeasure
 
 logger = logging.getLogger("novacron.environment")
 
-SWITCHES_KEPT: Final = 32
+MAX_SWITCH_HISTORY: Final = 32
 
 
-class ModeWatch:
+class ModeMonitor:
     """Tracks the network modes of the node and its paths. Created on first use."""
 
     def __init__(self, settings: DwcpSettings) -> None:
         detection = settings.detection
-        self._rules = Rules(detection.samples, detection.hysteresis, detection.cool_down)
-        self._node = NodeTrack(self._rules, settings.mode, trio.current_time())
-        self._paths: dict[str, PathTrack] = {}
-        self._switches: deque[JsonObject] = deque(maxlen=SWITCHES_KEPT)
-        self._show_mode()
+        self._rules = DetectionRules(detection.samples, detection.hysteresis, detection.cool_down)
+        self._node = NodeModeTracker(self._rules, settings.mode, trio.current_time())
+        self._paths: dict[str, PathModeTracker] = {}
+        self._switches: deque[JsonObject] = deque(maxlen=MAX_SWITCH_HISTORY)
+        self._update_mode_metrics()
 
     @property
     def mode(self) -> Mode:
         return self._node.mode
 
-    def know_devices(self, rdma: list[str] | None, fastest_bps: int | None) -> None:
-        self._node.know_devices(*from_devices(rdma, fastest_bps))
+    def set_devices(self, rdma: list[str] | None, link_bits_per_second: int | None) -> None:
+        self._node.set_device_mode(*mode_from_devices(rdma, link_bits_per_second))
 
     def observe(self, measure: PathMeasure, *, rdma: bool | None) -> None:
-        track = self._paths.setdefault(measure.peer, PathTrack(self._rules))
+        track = self._paths.setdefault(measure.peer, PathModeTracker(self._rules))
         before = track.name
         if track.observe(measure, rdma=rdma, now=trio.current_time()):
             found = track.as_mode(measure)
@@ -60,16 +60,16 @@ class ModeWatch:
                 extra={"peer": measure.peer, "mode": found.name, "was": before},
             )
             self.review()
-        metrics.show_path(measure)
+        metrics.set_path_metrics(measure)
 
     def forget(self, peer: str) -> None:
         if self._paths.pop(peer, None) is not None:
-            metrics.hide_path(peer)
+            metrics.remove_path_metrics(peer)
             self.review()
 
-    def is_near(self, peer: str, newest_us: float) -> bool:
+    def may_change(self, peer: str, newest_us: float) -> bool:
         track = self._paths.get(peer)
-        return track is not None and track.is_near(newest_us)
+        return track is not None and track.may_change(newest_us)
 
     def path(self, peer: str) -> PathMode | None:
         track = self._paths.get(peer)
@@ -92,7 +92,7 @@ class ModeWatch:
             metrics.PATHS.set(counts.count(name), name)
         if mode is None:
             return
-        self._show_mode()
+        self._update_mode_metrics()
         if mode.name != before.name:
             metrics.MODE_SWITCHES.inc(mode.name)
         self._switches.append(
@@ -136,7 +136,7 @@ class ModeWatch:
             ],
         }
 
-    def _show_mode(self) -> None:
+    def _update_mode_metrics(self) -> None:
         for name in MODES:
             metrics.MODE.set(float(name == self.mode.name), name)
         metrics.MODE_MEASURED.set(float(self.mode.measured))
@@ -157,9 +157,9 @@ def _path_as_json(path: PathMode, now: float) -> JsonObject:
         "same_host": measure.same_host,
         "samples": measure.samples,
         "sampled_seconds_ago": round(now - measure.at, 3),
-        "round_trip_seconds": _seconds(measure.rtt_us, measure.samples),
-        "round_trip_minimum_seconds": _seconds(measure.min_rtt_us, measure.samples),
-        "jitter_seconds": _seconds(measure.jitter_us, measure.samples > 1),
+        "round_trip_seconds": _us_to_seconds(measure.rtt_us, measure.samples),
+        "round_trip_minimum_seconds": _us_to_seconds(measure.min_rtt_us, measure.samples),
+        "jitter_seconds": _us_to_seconds(measure.jitter_us, measure.samples > 1),
         "loss": measure.loss if measure.segments else None,
         "segments": measure.segments,
         "ecn": measure.ecn,
@@ -173,5 +173,5 @@ def _path_as_json(path: PathMode, now: float) -> JsonObject:
     }
 
 
-def _seconds(microseconds: float, known: object) -> float | None:
+def _us_to_seconds(microseconds: float, known: object) -> float | None:
     return round(microseconds / 1e6, 9) if known else None

@@ -6,19 +6,19 @@ from novacron.environment.fact import Probe
 from novacron.environment.probes import cgroup, hardware, network, storage, system
 
 PROBES = (
-    Probe("cpu", hardware.cpu),
-    Probe("numa", hardware.numa),
-    Probe("memory", hardware.memory),
-    Probe("disk", storage.disk),
-    Probe("cgroup", cgroup.ask),
-    Probe("interfaces", network.interfaces),
-    Probe("rdma", network.rdma),
-    Probe("tcp_congestion", network.congestion),
-    Probe("kernel", system.kernel),
-    Probe("virtualisation", system.virtualisation),
-    Probe("container", system.container),
-    Probe("clock", system.clock),
-    Probe("addresses", network.addresses, patient=True),
-    Probe("partitions", storage.partitions, patient=True),
+    Probe("cpu", hardware.probe_cpu),
+    Probe("numa", hardware.probe_numa),
+    Probe("memory", hardware.probe_memory),
+    Probe("disk", storage.probe_disk),
+    Probe("cgroup", cgroup.probe_cgroup),
+    Probe("interfaces", network.probe_interfaces),
+    Probe("rdma", network.probe_rdma),
+    Probe("tcp_congestion", network.probe_congestion),
+    Probe("kernel", system.probe_kernel),
+    Probe("virtualisation", system.probe_virtualisation),
+    Probe("container", system.probe_container),
+    Probe("clock", system.probe_clock),
+    Probe("addresses", network.probe_addresses, deferred=True),
+    Probe("partitions", storage.probe_partitions, deferred=True),
 )
 """In display order. ``docs/reference/environment.md`` describes each."""

@@ -10,7 +10,7 @@ import posixpath
 from collections.abc import Iterator
 
 from novacron.environment.fact import Value
-from novacron.environment.machine import Machine
+from novacron.environment.host_files import HostFiles
 from novacron.environment.probes.hardware import parse_cpu_list
 from novacron.environment.probes.storage import Mount, parse_mountinfo
 from novacron.record import Record
@@ -55,7 +55,7 @@ def parse_limit(text: str | None) -> int | None:
     text = (text or "").strip()
     if text in ("", "max", "-1"):
         return None
-    value = _number(text)
+    value = _parse_number(text)
     return value if value < NO_LIMIT_BYTES else None
 
 
@@ -64,7 +64,9 @@ def parse_cpu_max(text: str | None) -> float | None:
     words = (text or "").split()
     if not words or words[0] == "max":
         return None
-    return _quota(_number(words[0]), _number(words[1]) if len(words) > 1 else 100_000)
+    return _quota_to_cpus(
+        _parse_number(words[0]), _parse_number(words[1]) if len(words) > 1 else 100_000
+    )
 
 
 def parse_cpu_quota(quota: str | None, period: str | None) -> float | None:
@@ -72,10 +74,10 @@ def parse_cpu_quota(quota: str | None, period: str | None) -> float | None:
     quota, period = (quota or "").strip(), (period or "").strip()
     if quota in ("", "-1") or not period:
         return None
-    return _quota(_number(quota), _number(period))
+    return _quota_to_cpus(_parse_number(quota), _parse_number(period))
 
 
-def directories(path: str, mount: Mount) -> list[str]:
+def group_directories(path: str, mount: Mount) -> list[str]:
     """Return the directory of the cgroup *path*, followed by its parents up to the mount.
 
     *path* and the mount's root are relative to the reader's cgroup namespace. For a group outside
@@ -91,34 +93,34 @@ def directories(path: str, mount: Mount) -> list[str]:
     return [posixpath.join(mount.point, *parts[:count]) for count in range(len(parts), -1, -1)]
 
 
-def limits(machine: Machine) -> Limits:
+def read_limits(host: HostFiles) -> Limits:
     """Return the effective cgroup limits of this process.
 
     Raises OSError or ValueError for an unreadable or invalid file rather than report no limit.
     """
-    memberships = parse_membership(machine.read("/proc/self/cgroup"))
-    mounts = parse_mountinfo(machine.read("/proc/self/mountinfo"))
-    groups = dict(_groups(memberships, mounts))
+    memberships = parse_membership(host.read("/proc/self/cgroup"))
+    mounts = parse_mountinfo(host.read("/proc/self/mountinfo"))
+    groups = dict(_controller_directories(memberships, mounts))
     cpu, memory = groups.get("cpu", []), groups.get("memory", [])
     pids, cpuset = groups.get("pids", []), groups.get("cpuset", [])
     unified = groups.get("", [])
 
-    def each(where: list[str], name: str) -> Iterator[str | None]:
-        return (machine.read_if_there(f"{path}/{name}") for path in where)
+    def read_each(where: list[str], name: str) -> Iterator[str | None]:
+        return (host.read_optional(f"{path}/{name}") for path in where)
 
-    cpus = [parse_cpu_max(text) for text in each(unified, "cpu.max")]
+    cpus = [parse_cpu_max(text) for text in read_each(unified, "cpu.max")]
     cpus += [
         parse_cpu_quota(quota, period)
         for quota, period in zip(
-            each(cpu, "cpu.cfs_quota_us"), each(cpu, "cpu.cfs_period_us"), strict=True
+            read_each(cpu, "cpu.cfs_quota_us"), read_each(cpu, "cpu.cfs_period_us"), strict=True
         )
     ]
-    sizes = [parse_limit(text) for text in each(unified, "memory.max")]
-    sizes += [parse_limit(text) for text in each(memory, "memory.limit_in_bytes")]
-    counts = [parse_limit(text) for text in each(unified + pids, "pids.max")]
-    sets = [*each(unified[:1], "cpuset.cpus.effective")]
-    sets += each(cpuset[:1], "cpuset.effective_cpus")
-    sets += each(cpuset[:1], "cpuset.cpus")
+    sizes = [parse_limit(text) for text in read_each(unified, "memory.max")]
+    sizes += [parse_limit(text) for text in read_each(memory, "memory.limit_in_bytes")]
+    counts = [parse_limit(text) for text in read_each(unified + pids, "pids.max")]
+    sets = [*read_each(unified[:1], "cpuset.cpus.effective")]
+    sets += read_each(cpuset[:1], "cpuset.effective_cpus")
+    sets += read_each(cpuset[:1], "cpuset.cpus")
     named = next((text for text in sets if text), None)
     home = memory or unified
     return Limits(
@@ -135,32 +137,34 @@ def limits(machine: Machine) -> Limits:
     )
 
 
-def ask(machine: Machine) -> Value:
-    found = limits(machine)
+def probe_cgroup(host: HostFiles) -> Value:
+    found = read_limits(host)
     return found._asdict() | {"versions": list(found.versions)}
 
 
-def _groups(memberships: list[Membership], mounts: list[Mount]) -> Iterator[tuple[str, list[str]]]:
+def _controller_directories(
+    memberships: list[Membership], mounts: list[Mount]
+) -> Iterator[tuple[str, list[str]]]:
     """Yield each cgroup controller with its directories; cgroup v2 has the empty name."""
     for membership in memberships:
         for mount in mounts:
             if not membership.controllers:
                 if mount.kind == "cgroup2":
-                    yield "", directories(membership.path, mount)
+                    yield "", group_directories(membership.path, mount)
                     break
             elif mount.kind == "cgroup" and membership.controllers <= mount.options:
                 for controller in membership.controllers:
-                    yield controller, directories(membership.path, mount)
+                    yield controller, group_directories(membership.path, mount)
                 break
 
 
-def _quota(quota: int, period: int) -> float:
+def _quota_to_cpus(quota: int, period: int) -> float:
     if period <= 0 or quota <= 0:
         raise ValueError(f"not a CPU quota: {quota} of {period}")
     return quota / period
 
 
-def _number(text: str) -> int:
+def _parse_number(text: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) <= 20):
         raise ValueError(f"not a number: {text[:40]!r}")
     return int(text)

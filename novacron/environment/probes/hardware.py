@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from novacron.environment.fact import FactUnknownError, Value
-from novacron.environment.machine import Machine
+from novacron.environment.host_files import HostFiles
 
 FLAGS = frozenset({"vmx", "svm", "hypervisor", "aes", "avx2", "avx512f", "sha_ni", "amx_tile"})
 """The CPU flags relevant to virtualisation, encryption, compression and ML."""
@@ -61,10 +61,10 @@ def usable_cpus() -> int:
     return len(os.sched_getaffinity(0))
 
 
-def cpu(machine: Machine) -> Value:
+def probe_cpu(host: HostFiles) -> Value:
     """Return the host's online and usable CPU counts, model, topology and flags."""
-    info = parse_cpuinfo(machine.read("/proc/cpuinfo"))
-    online = machine.read_if_there("/sys/devices/system/cpu/online")
+    info = parse_cpuinfo(host.read("/proc/cpuinfo"))
+    online = host.read_optional("/sys/devices/system/cpu/online")
     count = len(parse_cpu_list(online)) if online else os.cpu_count()
     if not count:
         raise FactUnknownError("the kernel does not report the number of CPUs")
@@ -85,9 +85,9 @@ def parse_meminfo(text: str) -> dict[str, int]:
     return fields
 
 
-def memory(machine: Machine) -> Value:
+def probe_memory(host: HostFiles) -> Value:
     """Return the host's memory, swap and huge page figures from ``/proc/meminfo``."""
-    fields = parse_meminfo(machine.read("/proc/meminfo"))
+    fields = parse_meminfo(host.read("/proc/meminfo"))
     if not fields.get("MemTotal"):
         raise FactUnknownError("/proc/meminfo has no MemTotal")
     return {
@@ -101,28 +101,28 @@ def memory(machine: Machine) -> Value:
     }
 
 
-NODES = "/sys/devices/system/node"
+NUMA_NODES_DIR = "/sys/devices/system/node"
 
 
-def numa(machine: Machine) -> Value:
+def probe_numa(host: HostFiles) -> Value:
     """Return the host's NUMA nodes with their CPUs and memory."""
     nodes = []
-    for name in machine.list(NODES):
+    for name in host.list(NUMA_NODES_DIR):
         if not name.startswith("node") or not name[4:].isdigit():
             continue
-        cpus = machine.read_if_there(f"{NODES}/{name}/cpulist")
-        meminfo = machine.read_if_there(f"{NODES}/{name}/meminfo")
+        cpus = host.read_optional(f"{NUMA_NODES_DIR}/{name}/cpulist")
+        meminfo = host.read_optional(f"{NUMA_NODES_DIR}/{name}/meminfo")
         nodes.append(
             {
                 "node": int(name[4:]),
                 "cpus": sorted(parse_cpu_list(cpus)) if cpus else [],
-                "memory_bytes": _total(meminfo) if meminfo else None,
+                "memory_bytes": _parse_node_memory(meminfo) if meminfo else None,
             }
         )
     return {"nodes": sorted(nodes, key=lambda node: node["node"])}
 
 
-def _total(text: str) -> int | None:
+def _parse_node_memory(text: str) -> int | None:
     # "Node 0 MemTotal:  16384 kB": the /proc/meminfo format with a two-word prefix.
     lines = (" ".join(line.split()[2:]) for line in text.splitlines())
     return parse_meminfo("\n".join(lines)).get("MemTotal")

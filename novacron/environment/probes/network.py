@@ -7,9 +7,9 @@ import socket
 from novacron._native import tcp, verbs
 from novacron._native.ffi import NativeUnavailableError, native
 from novacron.environment.fact import FactUnknownError, Value
-from novacron.environment.machine import Machine
+from novacron.environment.host_files import HostFiles
 
-NETWORK = "/sys/class/net"
+INTERFACES_DIR = "/sys/class/net"
 
 ARPHRD_ETHER = 1
 ARPHRD_INFINIBAND = 32
@@ -39,35 +39,35 @@ def fastest_bps(interfaces: Value) -> int | None:
     return max(speeds, default=None)
 
 
-def interfaces(machine: Machine) -> Value:
+def probe_interfaces(host: HostFiles) -> Value:
     """Return the host's network interfaces with their speed, MTU, NUMA node and driver."""
     return [
-        _interface(machine, name)
-        for name in machine.list(NETWORK)
-        if machine.exists(f"{NETWORK}/{name}/type")  # bonding_masters is a file beside them
+        _read_interface(host, name)
+        for name in host.list(INTERFACES_DIR)
+        if host.exists(f"{INTERFACES_DIR}/{name}/type")  # bonding_masters is a file beside them
     ]
 
 
-def _interface(machine: Machine, name: str) -> dict[str, Value]:
-    base = f"{NETWORK}/{name}"
-    kind = parse_count(machine.read_if_there(f"{base}/type"))
+def _read_interface(host: HostFiles, name: str) -> dict[str, Value]:
+    base = f"{INTERFACES_DIR}/{name}"
+    kind = parse_count(host.read_optional(f"{base}/type"))
     return {
         "name": name,
         "kind": KINDS.get(kind, f"type {kind}") if kind is not None else None,
-        "state": machine.read_if_there(f"{base}/operstate"),
-        "mtu_bytes": parse_count(machine.read_if_there(f"{base}/mtu")),
-        "speed_bps": parse_speed_bps(machine.read_if_there(f"{base}/speed")),
-        "mac": machine.read_if_there(f"{base}/address"),
-        "numa_node": _numa_node(machine, base),
-        "driver": machine.link_name(f"{base}/device/driver"),
-        "physical": machine.exists(f"{base}/device"),
+        "state": host.read_optional(f"{base}/operstate"),
+        "mtu_bytes": parse_count(host.read_optional(f"{base}/mtu")),
+        "speed_bps": parse_speed_bps(host.read_optional(f"{base}/speed")),
+        "mac": host.read_optional(f"{base}/address"),
+        "numa_node": _numa_node(host, base),
+        "driver": host.link_name(f"{base}/device/driver"),
+        "physical": host.exists(f"{base}/device"),
     }
 
 
 FAMILIES = {socket.AF_INET: "ipv4", socket.AF_INET6: "ipv6"}
 
 
-def addresses(machine: Machine) -> Value:
+def probe_addresses(host: HostFiles) -> Value:
     """Return the IP addresses of each interface. Deferred: importing psutil takes 10 ms."""
     import psutil
 
@@ -86,7 +86,7 @@ def addresses(machine: Machine) -> Value:
     }
 
 
-def congestion(machine: Machine) -> Value:
+def probe_congestion(host: HostFiles) -> Value:
     """Return the TCP congestion control algorithms: available, allowed, permitted and default."""
     available = tcp.available()
     return {
@@ -94,7 +94,7 @@ def congestion(machine: Machine) -> Value:
         "allowed": list(tcp.allowed()),
         # Tested rather than derived: a privileged process may use algorithms outside the allowed
         # list, and a BPF program may reject ones in it.
-        "permitted": [name for name in available if tcp.permitted(name)],
+        "permitted": [name for name in available if tcp.is_permitted(name)],
         "default": tcp.default(),
     }
 
@@ -102,13 +102,13 @@ def congestion(machine: Machine) -> Value:
 RDMA_DEVICES = "/sys/class/infiniband"
 
 
-def rdma(machine: Machine) -> Value:
+def probe_rdma(host: HostFiles) -> Value:
     """Return the host's RDMA devices, or the reason why there are none."""
     native()  # Without the C library this raises, and the fact is unknown.
     try:
         found = verbs.devices()
     except NativeUnavailableError as exc:
-        in_kernel = machine.list(RDMA_DEVICES)
+        in_kernel = host.list(RDMA_DEVICES)
         if in_kernel:
             raise FactUnknownError(
                 f"the kernel has RDMA devices ({', '.join(in_kernel)}) that cannot be used",
@@ -123,7 +123,7 @@ def rdma(machine: Machine) -> Value:
                 "name": device.name,
                 "guid": device.guid,
                 "node_type": device.node_type,
-                "numa_node": _numa_node(machine, f"{RDMA_DEVICES}/{device.name}"),
+                "numa_node": _numa_node(host, f"{RDMA_DEVICES}/{device.name}"),
                 "ports": [port._asdict() for port in device.ports],
                 "ports_reason": device.ports_reason,
             }
@@ -133,6 +133,6 @@ def rdma(machine: Machine) -> Value:
     }
 
 
-def _numa_node(machine: Machine, device: str) -> int | None:
+def _numa_node(host: HostFiles, device: str) -> int | None:
     """Return a device's NUMA node, or None on a single-node host (-1 in sysfs)."""
-    return parse_count(machine.read_if_there(f"{device}/device/numa_node"))
+    return parse_count(host.read_optional(f"{device}/device/numa_node"))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from novacron.environment.fact import Value
-from novacron.environment.machine import Machine
+from novacron.environment.host_files import HostFiles
 from novacron.record import Record
 
 
@@ -19,9 +19,9 @@ class Space(Record):
     device: int
 
 
-def measure(path: str) -> Space:
+def measure_space(path: str) -> Space:
     """Return the size and free space of the file system of *path*. Blocks; raises OSError."""
-    path = nearest(path)
+    path = nearest_existing(path)
     status = os.statvfs(path)
     return Space(
         status.f_blocks * status.f_frsize,
@@ -32,7 +32,7 @@ def measure(path: str) -> Space:
     )
 
 
-def nearest(path: str) -> str:
+def nearest_existing(path: str) -> str:
     """Resolve *path* and return it, or its nearest parent that exists."""
     path = os.path.realpath(path)
     while not os.path.exists(path) and path != "/":
@@ -40,13 +40,13 @@ def nearest(path: str) -> str:
     return path
 
 
-def disk(machine: Machine) -> Value:
+def probe_disk(host: HostFiles) -> Value:
     """Return the size, free space and type of the data directory's file system."""
-    space = measure(machine.data_directory)
-    path = nearest(machine.data_directory)
-    mount = mount_of(path, parse_mountinfo(machine.read("/proc/self/mountinfo")))
+    space = measure_space(host.data_directory)
+    path = nearest_existing(host.data_directory)
+    mount = mount_of(path, parse_mountinfo(host.read("/proc/self/mountinfo")))
     return {
-        "path": machine.data_directory,
+        "path": host.data_directory,
         "total_bytes": space.total_bytes,
         "free_bytes": space.free_bytes,
         "free_inodes": space.free_inodes,
@@ -54,15 +54,15 @@ def disk(machine: Machine) -> Value:
         "file_system": mount.kind if mount else None,
         "source": mount.source if mount else None,
         "mount_point": mount.point if mount else None,
-        "rotational": _rotational(machine, space.device),
+        "rotational": _is_rotational(host, space.device),
     }
 
 
-def _rotational(machine: Machine, device: int) -> bool | None:
+def _is_rotational(host: HostFiles, device: int) -> bool | None:
     base = f"/sys/dev/block/{os.major(device)}:{os.minor(device)}"
     # A partition has no queue of its own; its parent directory is the whole disk.
     for path in (f"{base}/queue/rotational", f"{base}/../queue/rotational"):
-        text = machine.read_if_there(path)
+        text = host.read_optional(path)
         if text in ("0", "1"):
             return text == "1"
     return None
@@ -90,7 +90,9 @@ def parse_mountinfo(text: str) -> list[Mount]:
         if not separator or len(left) < 6 or len(right) < 2:
             continue
         options = frozenset(right[2].split(",")) if len(right) > 2 else frozenset()
-        mounts.append(Mount(_plain(left[3]), _plain(left[4]), right[0], _plain(right[1]), options))
+        mounts.append(
+            Mount(_unescape(left[3]), _unescape(left[4]), right[0], _unescape(right[1]), options)
+        )
     return mounts
 
 
@@ -104,14 +106,14 @@ def mount_of(path: str, mounts: list[Mount]) -> Mount | None:
     return best
 
 
-def _plain(text: str) -> str:
+def _unescape(text: str) -> str:
     if "\\" in text:
         for escape, character in _ESCAPES.items():
             text = text.replace(escape, character)
     return text
 
 
-def partitions(machine: Machine) -> Value:
+def probe_partitions(host: HostFiles) -> Value:
     """Return the file systems mounted from local devices; network file systems could hang.
 
     Deferred, because importing psutil takes 10 ms.

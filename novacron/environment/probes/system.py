@@ -9,10 +9,10 @@ from os import environ
 
 from novacron._native import clock as native_clock
 from novacron.environment.fact import Value
-from novacron.environment.machine import Machine
+from novacron.environment.host_files import HostFiles
 from novacron.environment.probes.hardware import parse_cpuinfo
 
-DMI = "/sys/class/dmi/id"
+DMI_DIR = "/sys/class/dmi/id"
 DMI_FILES = ("product_name", "sys_vendor", "board_vendor", "bios_vendor", "product_version")
 
 DEVICE_TREE = "/proc/device-tree/hypervisor/compatible"
@@ -41,7 +41,7 @@ VENDORS = (
 """Prefixes of DMI fields, and the hypervisor that each indicates."""
 
 
-def hypervisor_of(
+def identify_hypervisor(
     *,
     dmi: list[str],
     hypervisor_flag: bool | None,
@@ -82,36 +82,36 @@ def hypervisor_of(
     return "none", ""
 
 
-def virtualisation(machine: Machine) -> Value:
+def probe_virtualisation(host: HostFiles) -> Value:
     """Return the hypervisor that this host runs under, and whether it can run VMs itself.
 
     Like ``systemd-detect-virt``, checks firmware names first, since a nested or enlightened guest
     shows another hypervisor's CPU signature.
     """
-    cpuinfo = machine.read("/proc/cpuinfo")
+    cpuinfo = host.read("/proc/cpuinfo")
     flags = parse_cpuinfo(cpuinfo)["flags"]
-    fields = [machine.read_if_there(f"{DMI}/{name}") for name in DMI_FILES]
-    kind, source = hypervisor_of(
+    fields = [host.read_optional(f"{DMI_DIR}/{name}") for name in DMI_FILES]
+    kind, source = identify_hypervisor(
         dmi=[field for field in fields if field],
         hypervisor_flag="hypervisor" in flags if X86_FLAGS.search(cpuinfo) else None,
-        hypervisor_type=machine.read_if_there("/sys/hypervisor/type"),
-        privileged_xen="control_d" in (machine.read_if_there("/proc/xen/capabilities") or ""),
-        device_tree=(machine.read_if_there(DEVICE_TREE) or "").partition("\0")[0],
+        hypervisor_type=host.read_optional("/sys/hypervisor/type"),
+        privileged_xen="control_d" in (host.read_optional("/proc/xen/capabilities") or ""),
+        device_tree=(host.read_optional(DEVICE_TREE) or "").partition("\0")[0],
     )
     return {
         "kind": kind,
         "source": source,
         "cpu_extensions": bool({"vmx", "svm"} & set(flags)),
         # The launcher checks whether it is usable; the node's own unit has no access.
-        "kvm": os.path.exists(machine.path("/dev/kvm")),
+        "kvm": os.path.exists(host.path("/dev/kvm")),
     }
 
 
-MANAGER = "/run/host/container-manager"
+CONTAINER_MANAGER_FILE = "/run/host/container-manager"
 """Defined by systemd's container interface."""
 
 
-def container_of(
+def identify_container(
     *, manager: str | None, marks: Mapping[str, bool], release: str, variables: Mapping[str, str]
 ) -> tuple[str, str]:
     """Return the container type (``none`` outside a container) and the evidence.
@@ -121,7 +121,7 @@ def container_of(
     if variables.get("KUBERNETES_SERVICE_HOST"):
         return "kubernetes", "KUBERNETES_SERVICE_HOST"
     if manager:
-        return manager, MANAGER
+        return manager, CONTAINER_MANAGER_FILE
     if variables.get("container"):
         return variables["container"], "container variable"
     for path, kind in (("/run/.containerenv", "podman"), ("/.dockerenv", "docker")):
@@ -134,13 +134,13 @@ def container_of(
     return "none", ""
 
 
-def container(machine: Machine) -> Value:
+def probe_container(host: HostFiles) -> Value:
     """Return the type of container that this process runs in, if any."""
     paths = ("/run/.containerenv", "/.dockerenv", "/proc/vz", "/proc/bc")
-    kind, source = container_of(
-        manager=machine.read_if_there(MANAGER),
-        marks={path: machine.exists(path) for path in paths},
-        release=machine.read_if_there("/proc/sys/kernel/osrelease") or "",
+    kind, source = identify_container(
+        manager=host.read_optional(CONTAINER_MANAGER_FILE),
+        marks={path: host.exists(path) for path in paths},
+        release=host.read_optional("/proc/sys/kernel/osrelease") or "",
         variables=environ,
     )
     return {"kind": kind, "source": source}
@@ -166,10 +166,10 @@ def parse_uptime(text: str) -> float | None:
         return None
 
 
-def kernel(machine: Machine) -> Value:
+def probe_kernel(host: HostFiles) -> Value:
     """Return the host's kernel version, distribution and uptime."""
     name = os.uname()
-    release = parse_os_release(machine.read_if_there("/etc/os-release") or "")
+    release = parse_os_release(host.read_optional("/etc/os-release") or "")
     return {
         "system": name.sysname,
         "release": name.release,
@@ -178,17 +178,17 @@ def kernel(machine: Machine) -> Value:
         "hostname": name.nodename,
         "distribution": release.get("PRETTY_NAME") or release.get("NAME"),
         "page_bytes": os.sysconf("SC_PAGESIZE"),
-        "uptime_seconds": parse_uptime(machine.read_if_there("/proc/uptime") or ""),
+        "uptime_seconds": parse_uptime(host.read_optional("/proc/uptime") or ""),
     }
 
 
 CLOCK_SOURCE = "/sys/devices/system/clocksource/clocksource0/current_clocksource"
 
 
-def clock(machine: Machine) -> Value:
+def probe_clock(host: HostFiles) -> Value:
     """Return the kernel's clock synchronisation status and clock source."""
     state = native_clock.read()
     return {
         **state._asdict(),
-        "source": machine.read_if_there(CLOCK_SOURCE),
+        "source": host.read_optional(CLOCK_SOURCE),
     }

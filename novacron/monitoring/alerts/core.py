@@ -47,7 +47,7 @@ class Alert(Record):
         return SEVERITIES.index(severity if severity in SEVERITIES else "critical")
 
 
-def _ranges(rules: Sequence[Rule]) -> dict[str, float]:
+def _longest_ranges(rules: Sequence[Rule]) -> dict[str, float]:
     # Sorted, so that the longest range of each metric wins.
     return dict(sorted(pair for rule in rules for pair in rule.query.ranges.items()))
 
@@ -57,14 +57,14 @@ class Evaluation:
 
     def __init__(self, rules: Sequence[Rule], since: float) -> None:
         self.rules = rules
-        self._history = History(_ranges(rules), since)
+        self._history = History(_longest_ranges(rules), since)
         self.active: dict[Labels, Alert] = {}
         self.problems: list[str] = []
 
     def replace_rules(self, rules: Sequence[Rule]) -> None:
         """Replace the rules. Alerts of removed rules resolve at the next step."""
         self.rules = rules
-        self._history.change_ranges(_ranges(rules))
+        self._history.change_ranges(_longest_ranges(rules))
 
     def step(
         self, now: float, samples: Iterable[Sample], held: Collection[Labels] = ()
@@ -84,7 +84,7 @@ class Evaluation:
                 active |= {key: one for key, one in self.active.items() if one.name == rule.name}
                 continue
             for labels, value in found.items():
-                alert = self._alert(rule, dict(labels), value, now)
+                alert = self._build_alert(rule, dict(labels), value, now)
                 active[alert.key] = alert
         names = {rule.name for rule in self.rules}
         active |= {
@@ -102,7 +102,7 @@ class Evaluation:
     def firing(self) -> dict[Labels, Alert]:
         return {key: alert for key, alert in self.active.items() if alert.state == "firing"}
 
-    def _alert(self, rule: Rule, labels: dict[str, str], value: float, now: float) -> Alert:
+    def _build_alert(self, rule: Rule, labels: dict[str, str], value: float, now: float) -> Alert:
         added, annotations = (
             {name: expand(text, labels, value) for name, text in templates.items()}
             for templates in (rule.labels, rule.annotations)

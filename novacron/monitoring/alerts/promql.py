@@ -18,7 +18,7 @@ Vector = dict[Labels, float]
 Points = Sequence[tuple[float, float]]
 """Times and values, oldest first."""
 
-LONGEST_RANGE = 86400.0
+MAX_RANGE_SECONDS = 86400.0
 
 
 class History:
@@ -145,26 +145,26 @@ class Query:
             case syntax.ParenExpr():
                 return self._compile(node.expr)
             case syntax.VectorSelector():
-                select = self._selector(node, 0.0)
+                select = self._compile_selector(node, 0.0)
                 return lambda history: {key: found[-1][1] for key, found in select(history).items()}
             case syntax.Call():
-                return self._call(node)
+                return self._compile_call(node)
             case syntax.AggregateExpr():
-                return self._aggregate(node)
+                return self._compile_aggregate(node)
             case syntax.BinaryExpr():
-                return self._binary(node)
+                return self._compile_binary(node)
         raise _unsupported(node.prettify())
 
-    def _selector(
+    def _compile_selector(
         self, node: syntax.VectorSelector, seconds: float
     ) -> Callable[[History], dict[Labels, Points]]:
         name = node.name
         if name is None or node.offset or node.at or node.matchers.or_matchers:
             raise _unsupported(str(node))
-        if seconds > LONGEST_RANGE:
+        if seconds > MAX_RANGE_SECONDS:
             raise _unsupported("a range of more than a day")
         self.ranges[name] = max(seconds, self.ranges.get(name, 0.0))
-        matchers = [_matcher(matcher) for matcher in node.matchers.matchers]
+        matchers = [_compile_matcher(matcher) for matcher in node.matchers.matchers]
         return lambda history: {
             labels: recent
             for labels, points in history.series[name].items()
@@ -172,7 +172,7 @@ class Query:
             if (recent := [point for point in points if point[0] >= history.now - seconds])
         }
 
-    def _call(self, node: syntax.Call) -> Evaluate:
+    def _compile_call(self, node: syntax.Call) -> Evaluate:
         name = node.func.name
         if name == "time":
             return lambda history: history.now
@@ -181,7 +181,7 @@ class Query:
         if not isinstance(over := node.args[0], syntax.MatrixSelector):
             raise _unsupported("a subquery")
         seconds = over.range.total_seconds()
-        select = self._selector(over.vector_selector, seconds)
+        select = self._compile_selector(over.vector_selector, seconds)
 
         def evaluate(history: History) -> Vector:
             found = {}
@@ -194,13 +194,13 @@ class Query:
 
         return evaluate
 
-    def _aggregate(self, node: syntax.AggregateExpr) -> Evaluate:
+    def _compile_aggregate(self, node: syntax.AggregateExpr) -> Evaluate:
         function, modifier = _AGGREGATES.get(str(node.op)), node.modifier
         if function is None:
             raise _unsupported(f"{node.op}()")
         inner = self._compile(node.expr)
         by = modifier is None or modifier.type == syntax.AggModifierType.By
-        group = _projection(modifier.labels if modifier else (), keep=by)
+        group = _label_filter(modifier.labels if modifier else (), keep=by)
 
         def evaluate(history: History) -> Vector:
             groups: dict[Labels, list[float]] = {}
@@ -210,30 +210,32 @@ class Query:
 
         return evaluate
 
-    def _binary(self, node: syntax.BinaryExpr) -> Evaluate:
+    def _compile_binary(self, node: syntax.BinaryExpr) -> Evaluate:
         name, modifier = str(node.op), node.modifier
         left, right = self._compile(node.lhs), self._compile(node.rhs)
         matching = modifier.matching if modifier else None
         on = matching is not None and matching.type == syntax.LabelModifierType.Include
-        key = _projection(matching.labels if matching else (), keep=on)
+        key = _label_filter(matching.labels if matching else (), keep=on)
         if name in ("and", "or", "unless"):
-            return lambda history: _of_sets(name, left(history), right(history), key)
+            return lambda history: _apply_set_operator(name, left(history), right(history), key)
         if name not in (*_ARITHMETIC, *_COMPARISONS):
             raise _unsupported(name)
         one_to_one = syntax.VectorMatchCardinality.OneToOne
         if modifier and (modifier.return_bool or modifier.card != one_to_one):
             raise _unsupported("bool, group_left or group_right")
-        return lambda history: _of_values(name, left(history), right(history), key)
+        return lambda history: _apply_binary_operator(name, left(history), right(history), key)
 
 
-def _of_sets(name: str, left: Vector, right: Vector, key: Callable[[Labels], Labels]) -> Vector:
+def _apply_set_operator(
+    name: str, left: Vector, right: Vector, key: Callable[[Labels], Labels]
+) -> Vector:
     if name == "or":
-        return left | _of_sets("unless", right, left, key)
+        return left | _apply_set_operator("unless", right, left, key)
     keys, wanted = set(map(key, right)), name == "and"
     return {labels: value for labels, value in left.items() if (key(labels) in keys) == wanted}
 
 
-def _of_values(
+def _apply_binary_operator(
     name: str, left: Vector | float, right: Vector | float, key: Callable[[Labels], Labels]
 ) -> Vector | float:
     """Apply an arithmetic or comparison operator. Raises ValueError on an ambiguous match."""
@@ -244,14 +246,14 @@ def _of_values(
     elif not isinstance(right, dict):
         pairs = {labels: (value, right) for labels, value in left.items()}
     else:
-        pairs = _matched(name, left, right, key)
+        pairs = _match_series(name, left, right, key)
     if name in _ARITHMETIC:
         return {labels: _ARITHMETIC[name](*pair) for labels, pair in pairs.items()}
     kept = 0 if isinstance(left, dict) else 1
     return {labels: pair[kept] for labels, pair in pairs.items() if _COMPARISONS[name](*pair)}
 
 
-def _matched(
+def _match_series(
     name: str, left: Vector, right: Vector, key: Callable[[Labels], Labels]
 ) -> dict[Labels, tuple[float, float]]:
     """Pair up the series of two vectors by label, rejecting duplicates as Prometheus does."""
@@ -268,11 +270,11 @@ def _matched(
     return pairs
 
 
-def _projection(names: Sequence[str], *, keep: bool) -> Callable[[Labels], Labels]:
+def _label_filter(names: Sequence[str], *, keep: bool) -> Callable[[Labels], Labels]:
     return lambda labels: frozenset(pair for pair in labels if (pair[0] in names) == keep)
 
 
-def _matcher(matcher: syntax.Matcher) -> Callable[[Labels], bool]:
+def _compile_matcher(matcher: syntax.Matcher) -> Callable[[Labels], bool]:
     name, kinds = matcher.name, syntax.MatchOp
     literal = matcher.op in (kinds.Equal, kinds.NotEqual)
     wanted = matcher.op in (kinds.Equal, kinds.Re)
@@ -288,10 +290,10 @@ def _matcher(matcher: syntax.Matcher) -> Callable[[Labels], bool]:
 def _from_re2(pattern: str) -> str:
     """Expand the POSIX classes of an RE2 pattern for Python. Raises KeyError if one is negated."""
 
-    def spell(brackets: re.Match[str]) -> str:
+    def expand_classes(brackets: re.Match[str]) -> str:
         return re.sub(r"(?<=.)\[:(\^?\w+):\]", lambda name: _POSIX_CLASSES[name[1]], brackets[0])
 
-    return re.sub(r"\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*+\]", spell, pattern)
+    return re.sub(r"\\.|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]\\])*+\]", expand_classes, pattern)
 
 
 def _unsupported(what: str) -> ValueError:

@@ -33,7 +33,7 @@ log = logging.getLogger("novacron.alerts")
 
 MAX_UNSENT = 1000
 """Changes queued for an unavailable receiver; older ones are dropped."""
-RESEND = 60.0
+RESEND_SECONDS = 60.0
 
 _deliveries = observe.Counter(
     "novacron_alert_deliveries_total",
@@ -53,8 +53,8 @@ class Receiver(ABC):
         self._settings = settings
         self._node = node
         self._target = target
-        self._repeat = settings.alerts.repeat
-        self._least = SEVERITIES.index(settings.alerts.min_severity)
+        self._repeat_seconds = settings.alerts.repeat
+        self._min_rank = SEVERITIES.index(settings.alerts.min_severity)
         self._unsent: dict[Labels, Alert] = {}
         self._remind_at = -math.inf
         self._notified_at: float | None = None
@@ -78,22 +78,25 @@ class Receiver(ABC):
         self._notified_at = state.notified_at
         if state.notified_at is not None:
             elapsed = max(0.0, time.time() - state.notified_at)
-            self._remind_at = trio.current_time() + self._repeat - elapsed
+            self._remind_at = trio.current_time() + self._repeat_seconds - elapsed
 
     def queue(self, changed: Sequence[Alert]) -> None:
         """Queue changed alerts for the next :meth:`update`."""
-        self._unsent |= {alert.key: alert for alert in changed if alert.rank >= self._least}
+        self._unsent |= {alert.key: alert for alert in changed if alert.rank >= self._min_rank}
         self._unsent = dict(list(self._unsent.items())[-MAX_UNSENT:])
 
     async def update(self, firing: Mapping[Labels, Alert]) -> None:
         """Send the queued and *firing* alerts if anything changed or a reminder is due."""
         news = dict(self._unsent)
-        wanted = {key: one for key, one in firing.items() if one.rank >= self._least}
+        wanted = {key: one for key, one in firing.items() if one.rank >= self._min_rank}
         alerts = list((news | wanted).values())
         due = news or trio.current_time() >= self._remind_at
         if alerts and due and await self.send(alerts):
             self._unsent = {k: one for k, one in self._unsent.items() if news.get(k) is not one}
-            self._remind_at, self._notified_at = trio.current_time() + self._repeat, time.time()
+            self._remind_at, self._notified_at = (
+                trio.current_time() + self._repeat_seconds,
+                time.time(),
+            )
 
     async def test(self, alert: Alert) -> None:
         """Send a test *alert* now. A failure is retried, so that the error can clear."""
@@ -116,7 +119,7 @@ class Receiver(ABC):
     @abstractmethod
     async def _send(self, alerts: Sequence[Alert]) -> None: ...
 
-    def _record(self, alert: Alert, ends_at: str) -> JsonObject:
+    def _alert_to_json(self, alert: Alert, ends_at: str) -> JsonObject:
         return {
             # A rule may have aggregated the instance label away, but alerts are per node.
             "labels": {"instance": self._node} | alert.labels,
@@ -138,7 +141,7 @@ class Webhook(Receiver):
     async def _send(self, alerts: Sequence[Alert]) -> None:
         records = []
         for alert in alerts:
-            record = self._record(alert, "0001-01-01T00:00:00Z")
+            record = self._alert_to_json(alert, "0001-01-01T00:00:00Z")
             digest = hashlib.sha256(json.dumps(record["labels"], sort_keys=True).encode())
             more = {"status": alert.state, "fingerprint": digest.hexdigest()[:16]}
             records.append(record | more | {"generatorURL": ""})
@@ -170,15 +173,15 @@ class Alertmanager(Receiver):
     def __init__(self, settings: MonitoringSettings, node: str, url: str) -> None:
         self._endpoint = _endpoint(settings, url, "alertmanagers", "/api/v2/alerts")
         super().__init__(settings, node, self._endpoint.name, url)
-        self._repeat, self._least = RESEND, 0
+        self._repeat_seconds, self._min_rank = RESEND_SECONDS, 0
 
     def state(self) -> ReceiverState:
         # It drops duplicates itself, and saving the time would cost a write each minute.
         return super().state()._replace(notified_at=None)
 
     async def _send(self, alerts: Sequence[Alert]) -> None:
-        until = timestamp(time.time() + 4 * max(RESEND, self._settings.alerts.interval))
-        body = json.dumps([self._record(alert, until) for alert in alerts])
+        until = timestamp(time.time() + 4 * max(RESEND_SECONDS, self._settings.alerts.interval))
+        body = json.dumps([self._alert_to_json(alert, until) for alert in alerts])
         await self._endpoint.post(body.encode(), "application/json")
 
 
@@ -187,7 +190,7 @@ class Mail(Receiver):
 
     async def _send(self, alerts: Sequence[Alert]) -> None:
         server, key = self._settings.alerts.mail.server, "monitoring.alerts.mail.server"
-        await delivery.deliver(partial(self._submit, alerts), str(server), key)
+        await delivery.deliver(partial(self._send_mail, alerts), str(server), key)
 
     def _message(self, alerts: Sequence[Alert]) -> EmailMessage:
         mail, message = self._settings.alerts.mail, EmailMessage()
@@ -206,34 +209,38 @@ class Mail(Receiver):
         message.set_content("\n".join(lines), cte="quoted-printable")
         return message
 
-    def _submit(self, alerts: Sequence[Alert]) -> None:
+    def _send_mail(self, alerts: Sequence[Alert]) -> None:
         mail = self._settings.alerts.mail
         host, port = split_address(str(mail.server))
         tls = None if mail.tls == "off" else delivery.tls_context(self._settings.ca_certificate)
         connect = partial(smtplib.SMTP_SSL, context=tls) if mail.tls == "implicit" else smtplib.SMTP
         try:
-            with connect(host, port, self._node, timeout=delivery.TIMEOUT) as smtp:
+            with connect(host, port, self._node, timeout=delivery.TIMEOUT_SECONDS) as smtp:
                 if mail.tls == "starttls":
                     smtp.starttls(context=tls)
                 if mail.user and mail.password:
                     key = "monitoring.alerts.mail.password"
-                    smtp.login(mail.user, delivery.secret(mail.password, key))
+                    smtp.login(mail.user, delivery.read_secret_line(mail.password, key))
                 # Not a failure: a retry would send the other recipients duplicates.
                 for address in smtp.send_message(self._message(alerts)):
                     log.warning("mail server %s rejected recipient %s", mail.server, address)
         except smtplib.SMTPAuthenticationError as exc:
-            raise self._refused("the server rejected the user or password", "password") from exc
+            raise self._delivery_error(
+                "the server rejected the user or password", "password"
+            ) from exc
         except smtplib.SMTPRecipientsRefused as exc:
-            raise self._refused(f"the server rejected {', '.join(exc.recipients)}", "to") from exc
+            raise self._delivery_error(
+                f"the server rejected {', '.join(exc.recipients)}", "to"
+            ) from exc
         except smtplib.SMTPNotSupportedError as exc:
-            raise self._refused(str(exc).rstrip("."), "tls") from exc
+            raise self._delivery_error(str(exc).rstrip("."), "tls") from exc
 
-    def _refused(self, why: str, key: str) -> NovaCronError:
+    def _delivery_error(self, why: str, key: str) -> NovaCronError:
         what = f"cannot send to {self._settings.alerts.mail.server}"
         return delivery.DeliveryError(what, why=why, key=f"monitoring.alerts.mail.{key}")
 
 
-def configured(settings: MonitoringSettings, node: str) -> list[Receiver]:
+def configured_receivers(settings: MonitoringSettings, node: str) -> list[Receiver]:
     alerts = settings.alerts
     found: list[Receiver] = [Alertmanager(settings, node, url) for url in alerts.alertmanagers]
     if alerts.webhook:

@@ -19,7 +19,7 @@ class RulesRejectedError(MonitoringError, InvalidError):
 
 
 async def reread_rules(
-    in_force: RuleSet | None, running: AlertSettings, wanted: AlertSettings, started_at: float
+    in_force: RuleSet | None, running: AlertSettings, requested: AlertSettings, started_at: float
 ) -> tuple[RuleSet, bool]:
     """Load the *requested* alert rules; also return whether the *running* files were edited.
 
@@ -28,7 +28,7 @@ async def reread_rules(
     why = f"reading the rule files timed out after {READ_TIMEOUT_SECONDS:g} s"
     with trio.move_on_after(READ_TIMEOUT_SECONDS):
         on_disk = await _load(running)
-        found = on_disk if wanted == running else await _load(wanted)
+        found = on_disk if requested == running else await _load(requested)
         known = (in_force or on_disk).problems
         if faults := [problem for problem in found.problems if problem not in known]:
             why = "; ".join(faults)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from novacron import text
-from novacron.config.documents import DocumentError, plain
+from novacron.config.documents import DocumentError, to_python
 from novacron.config.errors import ConfigUnreadableError
 from novacron.config.files import read_bytes
 from novacron.config.yaml_document import parse_yaml
@@ -46,13 +46,13 @@ def load(files: Sequence[str] = (), ignore: Sequence[str] = ()) -> RuleSet:
     for path in (SHIPPED, *map(Path, files)):
         found = []
         try:
-            entries = _entries(path)
+            entries = _read_entries(path)
         except ValueError as exc:
             problems.append(f"cannot use {path}: {exc} [monitoring.alerts.rule_files]")
             continue
         for number, entry in enumerate(entries, 1):
             try:
-                found.append(_rule(entry))
+                found.append(_parse_rule(entry))
             except ValueError as exc:
                 problems.append(f"skipping rule {entry.get('alert') or number} of {path}: {exc}")
         replaced = {rule.name for rule in found}
@@ -64,9 +64,9 @@ def load(files: Sequence[str] = (), ignore: Sequence[str] = ()) -> RuleSet:
     return RuleSet(rules, problems)
 
 
-def _entries(path: Path) -> list[dict[str, Any]]:
+def _read_entries(path: Path) -> list[dict[str, Any]]:
     try:
-        document = plain(parse_yaml(text.decode(read_bytes(path))))
+        document = to_python(parse_yaml(text.decode(read_bytes(path))))
         return [{**entry} for group in document["groups"] for entry in group["rules"] or ()]
     except ConfigUnreadableError as exc:
         raise ValueError(exc.why) from exc
@@ -78,21 +78,21 @@ def _entries(path: Path) -> list[dict[str, Any]]:
         raise ValueError("the file must have a list `groups`, each with a list `rules`") from exc
 
 
-def _rule(entry: dict[str, Any]) -> Rule:
+def _parse_rule(entry: dict[str, Any]) -> Rule:
     if unknown := entry.keys() - _KEYS:
         raise ValueError(
             f"unsupported key `{min(unknown)}`; the supported keys are {', '.join(_KEYS)}"
         )
     if not entry.get("alert") or not entry.get("expr"):
         raise ValueError("`alert` and `expr` are required")
-    seconds = text.seconds(str(entry.get("for") or "0s"))
+    seconds = text.parse_duration(str(entry.get("for") or "0s"))
     if seconds is None:
         raise ValueError("`for` must be a duration with a unit, such as 5m")
-    labels, annotations = _templates(entry, "labels"), _templates(entry, "annotations")
+    labels, annotations = _parse_templates(entry, "labels"), _parse_templates(entry, "annotations")
     return Rule(str(entry["alert"]), Query(str(entry["expr"])), seconds, labels, annotations)
 
 
-def _templates(entry: dict[str, Any], key: str) -> dict[str, str]:
+def _parse_templates(entry: dict[str, Any], key: str) -> dict[str, str]:
     found = entry.get(key) or {}
     if not isinstance(found, dict) or not all(re.fullmatch(r"(?a)(?!\d)\w+", one) for one in found):
         raise ValueError(f"`{key}` must map names of letters, digits and _ to strings")

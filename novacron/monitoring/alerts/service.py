@@ -56,7 +56,7 @@ class Alerting:
         )
         self._evaluation = Evaluation(found, since)
         self._metrics = {name for rule in found for name in rule.query.ranges}
-        self._receivers = receivers.configured(settings, node)
+        self._receivers = receivers.configured_receivers(settings, node)
         self._evaluated = trio.Event()
         self._evaluated_at = since
         self._file = StateFile(state_path)
@@ -94,7 +94,7 @@ class Alerting:
         states = {receiver.id: receiver.state() for receiver in self._receivers}
         await self._file.save(AlertState(list(self._evaluation.active.values()), states))
 
-    def _resume(self) -> float:
+    def _restore_receivers(self) -> float:
         """Restore the receivers' saved state; return when the warm-up ends, on Trio's clock."""
         for receiver in self._receivers:
             if (state := self._restored.receivers.get(receiver.id)) is not None:
@@ -104,7 +104,7 @@ class Alerting:
     async def evaluate(self) -> list[Alert]:
         """Evaluate the rules once; queue and return the alerts that changed."""
         if self._warm_at is None:
-            self._warm_at = self._resume()
+            self._warm_at = self._restore_receivers()
         warming = trio.current_time() < self._warm_at
         held = {alert.key for alert in self._restored.active} if warming else set()
         now = time.time()
@@ -123,12 +123,14 @@ class Alerting:
         # What a Prometheus that scrapes this node would add.
         target = {"job": "novacron", "instance": self._node}
         samples = [
-            (sample.name, _scraped(sample.labels, target), float(sample.value))
+            (sample.name, _scraped_labels(sample.labels, target), float(sample.value))
             for family in exposition.registry_of(series).collect()
             for sample in family.samples
             if sample.name in self._metrics
         ]
-        return self._evaluation.step(now, [*samples, ("up", _scraped({}, target), 1.0)], held)
+        return self._evaluation.step(
+            now, [*samples, ("up", _scraped_labels({}, target), 1.0)], held
+        )
 
     async def view(self) -> JsonObject:
         await self._evaluated.wait()
@@ -183,7 +185,7 @@ class Alerting:
         return {"receivers": [receiver.view() for receiver in self._receivers]}
 
 
-def _scraped(exposed: Mapping[str, str], target: Mapping[str, str]) -> Labels:
+def _scraped_labels(exposed: Mapping[str, str], target: Mapping[str, str]) -> Labels:
     """Return a sample's labels as Prometheus stores them: none empty, collisions renamed."""
     labels = {name: value for name, value in exposed.items() if value}
     for name in target.keys() & labels.keys():

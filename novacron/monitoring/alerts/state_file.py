@@ -36,7 +36,7 @@ class StateFile:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._saved = _essence(AlertState([], {}))
+        self._saved = _comparison_key(AlertState([], {}))
         # A write that was abandoned keeps the token, so it cannot overtake a later one.
         self._limiter = trio.CapacityLimiter(1)
         self.failure = ""
@@ -47,21 +47,21 @@ class StateFile:
         try:
             body = documents.decode(self._path.read_bytes())
             receivers = {
-                id: ReceiverState(_alerts(one["unsent"]), one["notified_at"])
+                id: ReceiverState(_parse_alerts(one["unsent"]), one["notified_at"])
                 for id, one in body["receivers"].items()
             }
-            state = AlertState(_alerts(body["active"]), receivers)
+            state = AlertState(_parse_alerts(body["active"]), receivers)
         except FileNotFoundError:
             return AlertState([], {})
         except (OSError, ValueError, KeyError, TypeError) as exc:
             log.warning("cannot restore the alert state from %s: %s", self._path, exc)
             return AlertState([], {})
-        self._saved = _essence(state)
+        self._saved = _comparison_key(state)
         return state
 
     async def save(self, state: AlertState) -> None:
         """Write *state* if it has changed, even during shutdown. Never raises."""
-        essence = _essence(state)
+        essence = _comparison_key(state)
         if essence == self._saved and not self.failure:
             return
         # Before the write: another caller must compare with what will be on the disk.
@@ -92,18 +92,18 @@ class StateFile:
         write_durably(self._path, documents.encode(body))
 
 
-def _alerts(stored: list[dict[str, Any]]) -> list[Alert]:
+def _parse_alerts(stored: list[dict[str, Any]]) -> list[Alert]:
     return [Alert._read(one) for one in stored]
 
 
-def _essence(state: AlertState) -> object:
+def _comparison_key(state: AlertState) -> object:
     """Return the alert state without annotations, which may change at each evaluation."""
 
-    def of(alerts: list[Alert]) -> object:
+    def keys_of(alerts: list[Alert]) -> object:
         return {(alert.key, alert.state, alert.since) for alert in alerts}
 
-    return of(state.active), {
-        id: (of(one.unsent), one.notified_at)
+    return keys_of(state.active), {
+        id: (keys_of(one.unsent), one.notified_at)
         for id, one in state.receivers.items()
         if one.unsent or one.notified_at is not None
     }

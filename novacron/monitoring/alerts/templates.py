@@ -7,14 +7,14 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 
 
-def _scaled(value: float, base: int, prefixes: Sequence[str]) -> str:
+def _humanize(value: float, base: int, prefixes: Sequence[str]) -> str:
     power = 0
     while base <= abs(value) < math.inf and power + 1 < len(prefixes):
         value, power = value / base, power + 1
     return f"{value:.4g}{prefixes[power]}"
 
 
-def _duration(value: float) -> str:
+def _humanize_duration(value: float) -> str:
     if not 60 <= abs(value) < math.inf:
         return f"{value:.4g}s"
     whole = int(abs(value))
@@ -24,10 +24,10 @@ def _duration(value: float) -> str:
 
 _FORMS: dict[str, Callable[[float], str]] = {
     "": lambda value: repr(value).removesuffix(".0"),
-    "humanize": lambda value: _scaled(value, 1000, ("", *"kMGTP")),
-    "humanize1024": lambda value: _scaled(value, 1024, ("", "ki", "Mi", "Gi", "Ti", "Pi")),
+    "humanize": lambda value: _humanize(value, 1000, ("", *"kMGTP")),
+    "humanize1024": lambda value: _humanize(value, 1024, ("", "ki", "Mi", "Gi", "Ti", "Pi")),
     "humanizePercentage": lambda value: f"{value * 100:.4g}%",
-    "humanizeDuration": _duration,
+    "humanizeDuration": _humanize_duration,
 }
 
 

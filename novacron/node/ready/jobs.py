@@ -30,7 +30,7 @@ _seconds = observe.Histogram(
 
 class Job(Record):
     name: str
-    interval: float
+    interval_seconds: float
     """From the end of one run to the start of the next; also the timeout of a run."""
     run: Callable[[], Awaitable[object]]
 
@@ -67,17 +67,17 @@ class BackgroundJobs(ObservableComponent):
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         for job in self.jobs():
-            nursery.start_soon(self._repeat, job)
+            nursery.start_soon(self._run_periodically, job)
 
     async def shutdown(self) -> None:
         """Do nothing: the nursery is cancelled, which jobs must tolerate at any await."""
 
-    async def _repeat(self, job: Job) -> None:
+    async def _run_periodically(self, job: Job) -> None:
         while True:
-            await trio.sleep(job.interval)
+            await trio.sleep(job.interval_seconds)
             began = trio.current_time()
             try:
-                with trio.fail_after(job.interval):
+                with trio.fail_after(job.interval_seconds):
                     await job.run()
                 outcome = "done"
             except Exception as exc:

@@ -38,18 +38,18 @@ class SystemHealth(Component):
         """Check all components. Raises the retryable SystemUnhealthyError for a critical one."""
         health = await self._node.health(HealthDepth.DEEP)
         for status in self._node.components():
-            answer = health[status.name]
-            if status.phase is Phase.POST_INIT or answer.state is not HealthState.UNHEALTHY:
+            result = health[status.name]
+            if status.phase is Phase.POST_INIT or result.state is not HealthState.UNHEALTHY:
                 continue
             if status.state is ComponentState.FAILED:
                 continue  # Its start failure is already reported as a degradation.
             if status.criticality is Criticality.CRITICAL:
                 raise SystemUnhealthyError(
                     f"{status.name} started but is not healthy",
-                    why=answer.message,
+                    why=result.message,
                     remedy=f"check the log of {status.name}",
                 )
-            warning = f"{status.name} is not healthy: {answer.message}"
+            warning = f"{status.name} is not healthy: {result.message}"
             self._node.warn(warning)
             nursery.start_soon(self._withdraw_when_healthy, status.name, warning)
 

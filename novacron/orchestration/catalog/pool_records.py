@@ -12,7 +12,7 @@ from pydantic import ValidationError
 
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.orchestration.catalog.records import VmRecord
-from novacron.orchestration.stored_records import load_records
+from novacron.tasks.stored_records import load_records
 from novacron.vm.spec import Stored
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -22,7 +22,7 @@ log = logging.getLogger("novacron.catalog")
 KIND: Final = "pool_record"
 
 
-class _Written(Stored):
+class _WriteMarker(Stored):
     """Saved before the pool's file, so a newer file shows that the data directory was restored."""
 
     id: str
@@ -46,23 +46,23 @@ class PoolRecords:
         self._node = node
         self._records = records
         self._pools = pools
-        self._written: dict[str, _Written] = {}
+        self._written: dict[str, _WriteMarker] = {}
 
     async def open(self) -> None:
-        written, _ = await load_records(self._records, KIND, _Written, "pool record")
+        written, _ = await load_records(self._records, KIND, _WriteMarker, "pool record")
         self._written = {one.id: one for one in written}
 
     def is_shared(self, pool: str) -> bool:
         return any(one.name == pool and one.shared for one in self._pools.all())
 
-    def written(self) -> list[str]:
+    def written_ids(self) -> list[str]:
         """Return the ids of the VMs for which this node has written a file."""
         return list(self._written)
 
     def pool_of(self, id: str) -> str:
         return self._written[id].pool if id in self._written else ""
 
-    def remembers(self, id: str, record: VmRecord) -> bool:
+    def has_written(self, id: str, record: VmRecord) -> bool:
         """Return whether this data directory wrote *record*, or a later one."""
         return id in self._written and self._written[id].changed_at >= record.changed_at
 
@@ -74,7 +74,7 @@ class PoolRecords:
         if id in self._written and record.changed_at <= self._written[id].changed_at:
             # The clock was set back.
             record = record.model_copy(update={"changed_at": self._written[id].changed_at + 0.001})
-        written = _Written(id=id, pool=pool, changed_at=record.changed_at)
+        written = _WriteMarker(id=id, pool=pool, changed_at=record.changed_at)
         await self._records.apply(Put(KIND, id, None, written.model_dump_json()))
         self._written[id] = written
         body = record.model_dump_json().encode()

@@ -7,7 +7,7 @@ from typing import Any, Final
 from pydantic import Field, ValidationError
 
 from novacron.cluster.collections.collection import Collection, SharedRecord
-from novacron.cluster.state.store import LARGEST_VALUE
+from novacron.cluster.state.store import MAX_VALUE_BYTES
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Image, Vm
 
@@ -74,7 +74,7 @@ class VmRecord(SharedRecord):
         """The sort key: greater for the newer of two records of one VM."""
         return self.generation, self.changed_at
 
-    def says_the_same(self, other: VmRecord | None) -> bool:
+    def same_content(self, other: VmRecord | None) -> bool:
         fields = VmRecord.model_fields.keys() - {"changed_at"}
         return other is not None and all(getattr(self, f) == getattr(other, f) for f in fields)
 
@@ -88,7 +88,7 @@ class VmRecord(SharedRecord):
                 for one in spec["snapshots"]
             ]
             record = self.model_copy(update={"spec": spec})
-        if record.spec["snapshots"] and len(record.model_dump_json().encode()) > LARGEST_VALUE:
+        if record.spec["snapshots"] and len(record.model_dump_json().encode()) > MAX_VALUE_BYTES:
             short = {"spec": record.spec | {"snapshots": []}, "abridged": True}
             record = record.model_copy(update=short)
         return record

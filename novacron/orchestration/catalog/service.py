@@ -19,13 +19,13 @@ from novacron.database.host_records import HostRecords
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.pool_records import PoolRecords
 from novacron.orchestration.catalog.records import VMS, VmRecord
-from novacron.orchestration.catalog.settling import settle
+from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.containment import contained, keep_running
-from novacron.orchestration.events import Events
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.vms.failover_checks import failover_blocker
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.survival import obstacle
+from novacron.tasks.events import Events
+from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
@@ -81,11 +81,11 @@ class Catalog:
         self._pool_locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         self._pool_errors: dict[str, str] = {}
         self._outdated: set[str] = set()
-        self._update_wanted = trio.Event()
+        self._update_requested = trio.Event()
         self._pending: set[str] = set()
         """VMs whose pool record needs reconciling, which must not delay the cluster state."""
-        self._wanted = trio.Event()
-        inventory.subscribe_volumes(self._volumes_changed)
+        self._pool_write_requested = trio.Event()
+        inventory.subscribe_volumes(self._on_volumes_changed)
 
     def view(self) -> Mapping[str, VmRecord]:
         """Return the catalog records of all VMs by id: a live view that may be stale."""
@@ -129,10 +129,10 @@ class Catalog:
             return known
         return self._service.network.members.name_of(node) if self._service else node[:8]
 
-    def describe(self, vm: Vm) -> VmRecord:
+    def build_record(self, vm: Vm) -> VmRecord:
         """Build the full catalog record of a local VM."""
         images, holder = self._inventory.images, self._holder(vm.id)
-        why = obstacle(vm, images, self._pools.all())
+        why = failover_blocker(vm, images, self._pools.all())
         if vm.replicate_seconds and not holder:
             why = "no other node has a replica of the VM"
         shared = [one for one in self._pools.all() if one.shared and one.name in owned_pools(vm)]
@@ -156,68 +156,68 @@ class Catalog:
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(keep_running, "track VM changes", self._follow_events)
-            nursery.start_soon(keep_running, "save VM records in pools", self._work)
-            nursery.start_soon(self._update_always)
+            nursery.start_soon(keep_running, "save VM records in pools", self._pool_write_loop)
+            nursery.start_soon(self._update_loop)
             if self._state is None:
                 return
             self._service = await self._state.wait_started()
             collections = self.collections = self._service.collections
-            collections.subscribe(VMS, self._record_changed)
-            collections.subscribe_reload(self._all_changed)
+            collections.subscribe(VMS, self._on_record_changed)
+            collections.subscribe_reload(self._mark_all_outdated)
             self.connected.set()
-            self._all_changed()
+            self._mark_all_outdated()
             try:
                 await trio.sleep_forever()
             finally:
-                collections.unsubscribe(self._record_changed)
-                collections.unsubscribe(self._all_changed)
+                collections.unsubscribe(self._on_record_changed)
+                collections.unsubscribe(self._mark_all_outdated)
 
     async def _follow_events(self) -> None:
         position = 0
         while True:
             if self._events.lost(position):
-                self._all_changed()
+                self._mark_all_outdated()
             else:
                 for id in {event.subject for event in self._events.since(position, "vm", None)}:
-                    self._changed(id)
+                    self._mark_outdated(id)
             position = self._events.number - 1
-            await self._events.wait_past(position)
+            await self._events.wait_after(position)
 
-    def _all_changed(self) -> None:
+    def _mark_all_outdated(self) -> None:
         own = {id for id, record in self.view().items() if record.node == self._own.id}
-        for id in {*own, *self._inventory.machines, *self._latest, *self.pool_records.written()}:
-            self._changed(id)
+        for id in {*own, *self._inventory.vms, *self._latest, *self.pool_records.written_ids()}:
+            self._mark_outdated(id)
 
-    def _record_changed(self, id: str) -> None:
+    def _on_record_changed(self, id: str) -> None:
         record = self.view().get(id)
-        if id in self._inventory.machines or (record is not None and record.node == self._own.id):
-            self._changed(id)
+        if id in self._inventory.vms or (record is not None and record.node == self._own.id):
+            self._mark_outdated(id)
 
-    def _changed(self, id: str) -> None:
+    def _mark_outdated(self, id: str) -> None:
         self._outdated.add(id)
-        self._update_wanted.set()
+        self._update_requested.set()
 
-    async def _update_always(self) -> None:
+    async def _update_loop(self) -> None:
         while True:
             while self._outdated:
                 with contained("update a VM's record", id := self._outdated.pop()):
                     self._update(id)
                 await trio.lowlevel.checkpoint()
-            self._update_wanted = trio.Event()
-            await self._update_wanted.wait()
+            self._update_requested = trio.Event()
+            await self._update_requested.wait()
 
     def _update(self, id: str) -> None:
-        vm = self._inventory.machines.get(id)
+        vm = self._inventory.vms.get(id)
         if vm is not None:
             if not _is_publishable(vm):
                 return
             if self.collections is not None:
-                self._latest[id] = self.describe(vm)
-                self._publish(id, partial(self._updated, id))
+                self._latest[id] = self.build_record(vm)
+                self._publish(id, partial(self._merge_record, id))
             if not self.pool_records.is_shared(vm.pool):
                 return
         self._pending.add(id)
-        self._wanted.set()
+        self._pool_write_requested.set()
 
     def _publish(self, id: str, change: Callable[[VmRecord | None], VmRecord | None]) -> None:
         assert self.collections is not None
@@ -225,45 +225,45 @@ class Catalog:
         if change(known) is not known:
             self.collections.publish(VMS, id, change)
 
-    def _updated(self, id: str, old: VmRecord | None) -> VmRecord | None:
+    def _merge_record(self, id: str, old: VmRecord | None) -> VmRecord | None:
         latest = self._latest.get(id)
-        if latest is None or id not in self._inventory.machines:
+        if latest is None or id not in self._inventory.vms:
             return old
         if old is not None and old.node != self._own.id:
             undecided = old.generation == latest.generation and not old.missing
             if undecided or old.generation > latest.generation:
                 return old
         new = latest.for_shared_state()
-        return old if new.says_the_same(old) else new
+        return old if new.same_content(old) else new
 
-    async def _work(self) -> None:
+    async def _pool_write_loop(self) -> None:
         failed: set[str] = set()
 
-        async def work_off(ids: set[str]) -> None:
+        async def reconcile_all(ids: set[str]) -> None:
             while ids:
                 if not await self._reconcile(id := ids.pop()):
                     failed.add(id)
 
         while True:
             with trio.move_on_after(RETRY_SECONDS if failed else float("inf")):
-                await self._wanted.wait()
-            self._wanted = trio.Event()
+                await self._pool_write_requested.wait()
+            self._pool_write_requested = trio.Event()
             ids, self._pending = self._pending | failed, set()
             failed.clear()
             async with trio.open_nursery() as nursery:
                 for _ in range(min(len(ids), CONCURRENT_POOL_WRITES)):
-                    nursery.start_soon(work_off, ids)
+                    nursery.start_soon(reconcile_all, ids)
 
     async def _reconcile(self, id: str) -> bool:
         """Reconcile a VM's pool record with the inventory; return False if it must be retried."""
         try:
-            if id in self._inventory.machines:
+            if id in self._inventory.vms:
                 await self.save_in_pool(id)
             elif self._tasks.busy(id):
                 # It is being recovered here, or its departure is not complete.
                 with trio.move_on_after(RETRY_SECONDS / 5):
                     for task in self._tasks.active(id)[:1]:
-                        await self._tasks.ended(task.id)
+                        await self._tasks.wait_ended(task.id)
                         return await self._reconcile(id)
                 return False
             else:
@@ -278,33 +278,33 @@ class Catalog:
 
     # --- Shared pools ------------------------------------------------------------------------------
 
-    async def _volumes_changed(self, id: str) -> None:
+    async def _on_volumes_changed(self, id: str) -> None:
         """Update the pool's record, so that it names a new volume before the guest writes to it."""
         with trio.move_on_after(POOL_WRITE_SECONDS, shield=True):
-            if id in self._inventory.machines:
+            if id in self._inventory.vms:
                 await self._reconcile(id)
 
     async def save_in_pool(self, id: str) -> None:
         """Update the VM's record in its shared pool, if it has one. Raises VmError."""
-        vm = self._inventory.machines.get(id)
+        vm = self._inventory.vms.get(id)
         if vm is None or not _is_publishable(vm) or not self.pool_records.is_shared(vm.pool):
             return
-        if absent := self._pools.absent([vm.pool]):
+        if absent := self._pools.absence_error([vm.pool]):
             raise absent.with_traceback(None)
         async with self._pool_locks[id]:
             if id not in self._in_pool and not await self._compare_with_pool(vm):
                 return
-            if (vm := self._inventory.machines.get(id)) is None:
+            if (vm := self._inventory.vms.get(id)) is None:
                 return
-            record = self._latest[id] = self.describe(vm)
-            if not record.says_the_same(self._in_pool.get(id)):
+            record = self._latest[id] = self.build_record(vm)
+            if not record.same_content(self._in_pool.get(id)):
                 self._in_pool.pop(id, None)
                 await self.pool_records.write(id, vm.pool, record)
                 self._in_pool[id] = record
 
-    async def catch_up(self, id: str) -> None:
+    async def refresh_from_pool(self, id: str) -> None:
         """Adopt the pool's record of a VM if it is newer, as after a restored data directory."""
-        vm = self._inventory.machines.get(id)
+        vm = self._inventory.vms.get(id)
         if vm is not None and id not in self._in_pool:
             async with self._pool_locks[id]:
                 await self._compare_with_pool(vm)
@@ -312,7 +312,7 @@ class Catalog:
     async def _compare_with_pool(self, vm: Vm) -> bool:
         """Adopt a newer pool record of *vm*; return False if the VM has moved to another node."""
         found = await self.pool_records.read(vm.id, vm.pool)
-        vm = self._inventory.machines.get(vm.id, vm)
+        vm = self._inventory.vms.get(vm.id, vm)
         if vm.id in self._in_pool:
             return True
         if not found or found[-1].generation < vm.current_generation():
@@ -320,16 +320,18 @@ class Catalog:
         newest = found[-1]
         if newest.node != self._own.id:
             return newest.generation == vm.current_generation()
-        if self.pool_records.remembers(vm.id, newest):
+        if self.pool_records.has_written(vm.id, newest):
             self._in_pool[vm.id] = newest
             return True
         # Starting from the older record would write into the backing file of a later snapshot.
-        later, _ = await settle(self._pools, newest.vm().model_copy(update={"name": vm.name}))
-        if self._inventory.machines.get(vm.id) is vm:
+        later, _ = await sync_with_volumes(
+            self._pools, newest.vm().model_copy(update={"name": vm.name})
+        )
+        if self._inventory.vms.get(vm.id) is vm:
             with trio.CancelScope(shield=True):
                 await self._records.apply(self._inventory.to_record(later))
                 self._inventory.cache(later)
-                await self.pool_records.write(vm.id, vm.pool, self.describe(later))
+                await self.pool_records.write(vm.id, vm.pool, self.build_record(later))
             log.warning("VM restored from a newer record in its pool", extra={"vm": vm.name})
         return True
 
@@ -345,9 +347,9 @@ class Catalog:
         pool = record.spec["pool"] if record else self.pool_records.pool_of(id)
         handed_over = record is not None and record.destination is not None
         has_disks, newer = (
-            await self._look_in_pool(id, pool, handed_over=handed_over) if pool else (False, None)
+            await self._inspect_pool(id, pool, handed_over=handed_over) if pool else (False, None)
         )
-        if id in self._inventory.machines:
+        if id in self._inventory.vms:
             return
         self._latest.pop(id, None)
         self._in_pool.pop(id, None)
@@ -367,11 +369,11 @@ class Catalog:
             successor = record.model_copy(update={"missing": True}).for_shared_state()
 
         def change(old: VmRecord | None) -> VmRecord | None:
-            if old is None or old.node != self._own.id or id in self._inventory.machines:
+            if old is None or old.node != self._own.id or id in self._inventory.vms:
                 return old
             if old.generation > record.generation:
                 return old  # A recovery has brought it back.
-            return old if successor and successor.says_the_same(old) else successor
+            return old if successor and successor.same_content(old) else successor
 
         # Even if the view lacks the record: its publication may be in flight.
         if departed is not None:
@@ -379,7 +381,7 @@ class Catalog:
         else:
             self._publish(id, change)
 
-    async def _look_in_pool(
+    async def _inspect_pool(
         self, id: str, pool: str, *, handed_over: bool
     ) -> tuple[bool, VmRecord | None]:
         """Return whether *pool* has the VM's disks, and the newest record if it is another node's.
@@ -396,7 +398,7 @@ class Catalog:
         async with self._pool_locks[id]:
             found = await self.pool_records.read(id, pool) if has_disks else []
             newer = found[-1] if found and found[-1].node != self._own.id else None
-            if id not in self._inventory.machines and (newer or handed_over or not has_disks):
+            if id not in self._inventory.vms and (newer or handed_over or not has_disks):
                 await self.pool_records.remove(id, pool, of_all_nodes=not has_disks)
         return has_disks, newer
 

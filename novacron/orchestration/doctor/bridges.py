@@ -75,5 +75,5 @@ async def check_bridge(bridges: Bridges, name: str) -> Finding:
 
 def _is_up(name: str) -> bool:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
-        answer = fcntl.ioctl(control, _SIOCGIFFLAGS, struct.pack("16s24x", os.fsencode(name)))
-    return bool(struct.unpack_from("H", answer, 16)[0] & _IFF_UP)
+        ifreq = fcntl.ioctl(control, _SIOCGIFFLAGS, struct.pack("16s24x", os.fsencode(name)))
+    return bool(struct.unpack_from("H", ifreq, 16)[0] & _IFF_UP)

@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from novacron.cluster.state.voters.process import PACKAGE, guarded
+from novacron.cluster.state.voters.process import DEBIAN_PACKAGE, with_parent_death_signal
 from novacron.component import JsonObject
 from novacron.orchestration.doctor.findings import (
     Finding,
@@ -19,7 +19,7 @@ from novacron.orchestration.doctor.findings import (
     skipped,
     warning,
 )
-from novacron.orchestration.doctor.versions import ETCD, unsupported
+from novacron.orchestration.doctor.versions import ETCD, check_supported
 
 _STATUS: Final = "novacron cluster status"
 
@@ -33,7 +33,10 @@ async def installed_version() -> str | None:
     if program is None:
         return None
     done = await trio.run_process(
-        guarded([program, "--version"]), capture_stdout=True, stderr=subprocess.STDOUT, check=False
+        with_parent_death_signal([program, "--version"]),
+        capture_stdout=True,
+        stderr=subprocess.STDOUT,
+        check=False,
     )
     output = done.stdout.decode(errors="replace").strip()
     found = re.search(r"Version: (\d+\.\d+\S*)", output)
@@ -64,19 +67,19 @@ async def _check_program() -> Finding:
             summary,
             "if `etcd --version` works in a shell, remove the drop-in that restricts the node; otherwise reinstall etcd",
             "systemctl cat novacron.service",
-            f"apt install --reinstall {PACKAGE}",
+            f"apt install --reinstall {DEBIAN_PACKAGE}",
         )
     if version is None:
         return warning(
             "etcd.missing",
             "etcd is not installed, so this node cannot vote; fail-over needs three voters",
             "install etcd; its own service can stay disabled",
-            f"apt install {PACKAGE} && systemctl disable --now etcd",
+            f"apt install {DEBIAN_PACKAGE} && systemctl disable --now etcd",
         )
-    return unsupported(ETCD, version) or ok(f"{version}, and the node can execute it")
+    return check_supported(ETCD, version) or ok(f"{version}, and the node can execute it")
 
 
-def judge_quorum(cluster: JsonObject, node_id: str, etcd_log: Path | None) -> Finding:
+def check_quorum(cluster: JsonObject, node_id: str, etcd_log: Path | None) -> Finding:
     """Check the quorum, given a ``cluster.read`` response. An external etcd has no log here."""
     voters = [one for one in cluster["voters"] if one["role"] == "voter"]
     down = [one for one in voters if one["state"] in ("down", "does not answer")]

@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from novacron.environment.machine import Machine as Host
+from novacron.environment.host_files import HostFiles as Host
 from novacron.environment.probes import system
 from novacron.errors import NativeError
 from novacron.orchestration.doctor.findings import Finding, ok, skipped, warning
@@ -22,14 +22,14 @@ SHUTDOWN_UNITS: Final = {
 
 def own_unit(host: Host) -> str | None:
     """Return the NovaCron systemd service that this process runs in, if any."""
-    groups = host.read_if_there("/proc/self/cgroup") or ""
+    groups = host.read_optional("/proc/self/cgroup") or ""
     found = re.search(r"/system\.slice/(novacron[^/\n]*\.service)$", groups, re.MULTILINE)
     return found[1] if found else None
 
 
 async def check_huge_pages(host: Host) -> Finding:
     """Check that shared memory, which backs guest RAM, can use transparent huge pages."""
-    choices = await trio.to_thread.run_sync(host.read_if_there, SHMEM_HUGE_PAGES)
+    choices = await trio.to_thread.run_sync(host.read_optional, SHMEM_HUGE_PAGES)
     chosen = re.search(r"\[(\w+)\]", choices or "")
     if chosen is None:
         return skipped("huge_pages.unsupported", "this kernel has no transparent huge pages")
@@ -47,7 +47,7 @@ async def check_huge_pages(host: Host) -> Finding:
 
 async def check_clock(host: Host) -> Finding:
     try:
-        clock = await trio.to_thread.run_sync(system.clock, host)
+        clock = await trio.to_thread.run_sync(system.probe_clock, host)
     except NativeError as exc:
         return skipped(
             "clock.unreadable",

@@ -22,10 +22,10 @@ from novacron.orchestration.doctor.findings import (
 )
 from novacron.orchestration.doctor.launcher import NEEDS_LAUNCHER, is_reachable, probe, vm_user
 from novacron.record import Record
-from novacron.vm.qemu.accelerator import DEADLINE, DEVICE, SLOWEST
+from novacron.vm.qemu.accelerator import KVM_DEVICE, MAX_PROBE_MICROSECONDS, PROBE_TIMEOUT_SECONDS
 from novacron.vm.qemu.launcher import PROGRAM, Launcher
 
-ATTEMPTS: Final = 3
+MAX_ATTEMPTS: Final = 3
 """A busy host may preempt one run of the test."""
 _UNMAPPED_GID: Final = 65534
 """How PrivateUsers= shows every group but root's and the node's own."""
@@ -47,25 +47,25 @@ async def check_kvm(launcher: Launcher, configured: str, in_use: str) -> Finding
         return skipped("kvm.disabled", "not used: vm.accelerator is tcg, so VMs are emulated")
     if not await is_reachable(launcher):
         return NEEDS_LAUNCHER
-    for _ in range(ATTEMPTS):
+    for _ in range(MAX_ATTEMPTS):
         output = ""
-        with trio.move_on_after(DEADLINE):
+        with trio.move_on_after(PROBE_TIMEOUT_SECONDS):
             output = (await probe(launcher, str(PROGRAM), "kvm")).output
-        if (_microseconds(output) or 0) <= SLOWEST:
+        if (_parse_microseconds(output) or 0) <= MAX_PROBE_MICROSECONDS:
             break
-    facts = await trio.to_thread.run_sync(_gather, output, await vm_user(launcher))
-    return judge_kvm(facts, configured, in_use)
+    facts = await trio.to_thread.run_sync(_gather_facts, output, await vm_user(launcher))
+    return evaluate_kvm(facts, configured, in_use)
 
 
-def judge_kvm(facts: KvmFacts, configured: str, in_use: str) -> Finding:
-    microseconds = _microseconds(facts.output)
+def evaluate_kvm(facts: KvmFacts, configured: str, in_use: str) -> Finding:
+    microseconds = _parse_microseconds(facts.output)
     if microseconds is None:
-        problem = _unusable(facts)
+        problem = _diagnose_failure(facts)
         if configured == "kvm":
             summary = f"{problem.summary}; vm.accelerator is kvm, so no VM starts"
             return problem._replace(status="failed", summary=summary)
         return problem._replace(summary=f"{problem.summary}; VMs are emulated and slow")
-    if microseconds > SLOWEST:
+    if microseconds > MAX_PROBE_MICROSECONDS:
         return warning(
             "kvm.slow",
             f"KVM is too slow: a test that should take 0.1 ms took {microseconds / 1000:.0f} ms",
@@ -82,23 +82,23 @@ def judge_kvm(facts: KvmFacts, configured: str, in_use: str) -> Finding:
     return ok(f"works for {facts.vm_user} (test guest ran in {microseconds / 1000:.2f} ms)")
 
 
-def _unusable(facts: KvmFacts) -> Finding:
+def _diagnose_failure(facts: KvmFacts) -> Finding:
     match facts.output:
         case "open: No such file or directory" | "open: No such device":
-            return _absent(facts.cpu_flags)
+            return _diagnose_missing_device(facts.cpu_flags)
         case "open: Permission denied" if facts.device_group is None:
             return warning(
                 "kvm.owner_only",
-                f"only the owner of {DEVICE} may use it",
+                f"only the owner of {KVM_DEVICE} may use it",
                 "assign the device to group kvm, as udev normally does, and restart launcher and node",
-                f"chgrp kvm {DEVICE} && chmod 660 {DEVICE}",
+                f"chgrp kvm {KVM_DEVICE} && chmod 660 {KVM_DEVICE}",
                 f"usermod -aG kvm {facts.vm_user}",
                 _RESTART,
             )
         case "open: Permission denied":
             return warning(
                 "kvm.permission",
-                f"{facts.vm_user} may not open {DEVICE}",
+                f"{facts.vm_user} may not open {KVM_DEVICE}",
                 f"add that user to the group {facts.device_group}, and restart launcher and node",
                 f"usermod -aG {facts.device_group} {facts.vm_user}",
                 _RESTART,
@@ -106,9 +106,9 @@ def _unusable(facts: KvmFacts) -> Finding:
         case "open: Operation not permitted":
             return warning(
                 "kvm.device_policy",
-                f"a device policy denies the launcher access to {DEVICE}",
+                f"a device policy denies the launcher access to {KVM_DEVICE}",
                 "allow the device in the launcher's unit, and in the container if there is one",
-                *drop_in(LAUNCHER_UNIT, "kvm", f"DeviceAllow={DEVICE} rw"),
+                *drop_in(LAUNCHER_UNIT, "kvm", f"DeviceAllow={KVM_DEVICE} rw"),
                 f"systemctl restart {NODE_UNIT}",
             )
     return warning(
@@ -119,38 +119,38 @@ def _unusable(facts: KvmFacts) -> Finding:
     )
 
 
-def _absent(cpu_flags: frozenset[str]) -> Finding:
+def _diagnose_missing_device(cpu_flags: frozenset[str]) -> Finding:
     for flag, module in (("vmx", "kvm_intel"), ("svm", "kvm_amd")):
         if flag in cpu_flags:
             return warning(
                 "kvm.module",
-                f"{DEVICE} is missing, although the CPU has {flag}",
+                f"{KVM_DEVICE} is missing, although the CPU has {flag}",
                 "load the kernel module (in a container: pass the device in), and restart the node",
                 f"modprobe {module}",
                 _RESTART,
             )
     return warning(
         "kvm.absent",
-        f"{DEVICE} is missing, and the CPU offers neither VT-x nor AMD-V",
+        f"{KVM_DEVICE} is missing, and the CPU offers neither VT-x nor AMD-V",
         "this host is a VM: enable nested virtualization on its hypervisor"
         if "hypervisor" in cpu_flags
         else "enable virtualization in the firmware setup (BIOS or UEFI), and reboot",
     )
 
 
-def _microseconds(output: str) -> int | None:
+def _parse_microseconds(output: str) -> int | None:
     number = output.removeprefix("microseconds: ")
     return int(number) if number.isdecimal() else None
 
 
-def _gather(output: str, user: str) -> KvmFacts:
+def _gather_facts(output: str, user: str) -> KvmFacts:
     flags = parse_cpuinfo(Path("/proc/cpuinfo").read_text())["flags"]
     return KvmFacts(output, frozenset(flags), _device_group(), user)
 
 
 def _device_group() -> str | None:
     try:
-        status = os.stat(DEVICE)
+        status = os.stat(KVM_DEVICE)
     except OSError:
         return None
     if status.st_gid == 0 or not status.st_mode & stat.S_IWGRP:

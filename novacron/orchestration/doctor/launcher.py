@@ -25,54 +25,54 @@ from novacron.record import Record
 from novacron.units import MIB
 from novacron.vm.errors import VmError, VmUnresponsiveError
 from novacron.vm.qemu.launcher import Launch, Launcher
-from novacron.vm.qemu.processes import wait_ended
+from novacron.vm.qemu.processes import wait_for_exit
 
-ANSWER_SECONDS: Final = 5.0
+TIMEOUT_SECONDS: Final = 5.0
 """Much shorter than the client's own timeout, which allows for a launcher restart."""
 KILL_SECONDS: Final = 2.0
 
 NEEDS_LAUNCHER: Final = skipped("launcher.needed", "not checked: needs the launcher")
 
 
-class Probed(Record):
+class ProbeResult(Record):
     output: str
     limited: bool
     """Whether the launcher could set the memory and CPU limits of its control group."""
 
 
-async def probe(launcher: Launcher, *argv: str, directory: Path | None = None) -> Probed:
+async def probe(launcher: Launcher, *argv: str, directory: Path | None = None) -> ProbeResult:
     """Run a short program in QEMU's sandbox, with write access to *directory*. Raises VmError."""
     # The launcher forgets a process with this prefix when it exits, so a crash leaves no entry.
     id = f"output-{uuid.uuid4()}"
     launch = Launch(id, argv, str(directory or "/"), memory_max=256 * MIB, cpu_max=1.0)
     if directory is not None:
-        await launcher.admit(str(directory))
+        await launcher.grant_access(str(directory))
     with tempfile.TemporaryFile(buffering=0) as output:
         try:
             child = await launcher.start_with_output(launch, output.fileno())
-            await wait_ended(child.pid, child.started)
+            await wait_for_exit(child.pid, child.started)
         except trio.Cancelled:
             with trio.move_on_after(KILL_SECONDS, shield=True), contextlib.suppress(VmError):
                 await launcher.kill(id, signal.SIGKILL)
             raise
         text = os.pread(output.fileno(), 4096, 0).decode(errors="replace")
-    return Probed(text.strip(), child.limited)
+    return ProbeResult(text.strip(), child.limited)
 
 
-async def _reach(launcher: Launcher) -> tuple[int, int]:
+async def _ping(launcher: Launcher) -> tuple[int, int]:
     """Return the running launcher's version and the uid of its VMs. Raises VmError."""
-    with trio.move_on_after(ANSWER_SECONDS):
+    with trio.move_on_after(TIMEOUT_SECONDS):
         return await launcher.hello()
     raise VmUnresponsiveError(
         "the launcher is not running or hangs, so no VM can start",
-        why=f"no response on {launcher.socket} within {ANSWER_SECONDS:g} s",
+        why=f"no response on {launcher.socket} within {TIMEOUT_SECONDS:g} s",
     )
 
 
 async def is_reachable(launcher: Launcher) -> bool:
     """Return whether the launcher responds; only its own check reports a failure."""
     try:
-        await _reach(launcher)
+        await _ping(launcher)
     except VmError:
         return False
     return True
@@ -89,7 +89,7 @@ async def vm_user(launcher: Launcher) -> str:
 
 async def check_launcher(launcher: Launcher) -> Finding:
     try:
-        running, uid = await _reach(launcher)
+        running, uid = await _ping(launcher)
     except VmError as exc:
         return from_error(
             "launcher.unreachable",

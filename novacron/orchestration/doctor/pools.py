@@ -24,13 +24,13 @@ from novacron.orchestration.doctor.findings import (
     warning,
 )
 from novacron.orchestration.doctor.launcher import is_reachable, probe, vm_user
-from novacron.text import readable
+from novacron.text import format_size
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.launcher import Launcher
-from novacron.vm.storage.pool_identity import NotThePoolError
+from novacron.vm.storage.pool_identity import PoolMismatchError
 from novacron.vm.storage.pools import Pool, Pools, Space
 
-LOW_SPACE_SHARE: Final = 0.05
+LOW_SPACE_RATIO: Final = 0.05
 CLEANUP_SECONDS: Final = 5.0
 HIDDEN_BY_UNITS: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
 """Hidden by ProtectHome= and PrivateTmp=; ReadWritePaths= does not expose them again."""
@@ -41,37 +41,39 @@ async def check_pool(
     pools: Pools, pool: Pool, launcher: Launcher, reserved_bytes: int, unit: str | None
 ) -> Finding:
     """Check that the node and its VMs can write to *pool*. *unit*: the node's systemd service."""
-    place = pool.new_place()  # If the node crashes now, its next start deletes this.
+    scratch = pool.new_temp_path()  # If the node crashes now, its next start deletes this.
     try:
         await pools.check(pool)
         space = await pools.space(pool)
-        await trio.to_thread.run_sync(_write_as_node, place, abandon_on_cancel=True)
+        await trio.to_thread.run_sync(_write_as_node, scratch, abandon_on_cancel=True)
     except (VmError, OSError) as exc:
         if pools.status(pool).state != "absent":
-            await _remove(place)
-        return await trio.to_thread.run_sync(_node_cannot_write, pool, exc, unit)
+            await _remove(scratch)
+        return await trio.to_thread.run_sync(_diagnose_write_error, pool, exc, unit)
     try:
         if not await is_reachable(launcher):
-            return judge_space(pool, space, reserved_bytes) or skipped(
+            return check_space(pool, space, reserved_bytes) or skipped(
                 "launcher.needed", f"the node can write to {pool.path}; VMs need the launcher"
             )
-        problem = await _write_as_vm(pool, place, launcher)
+        problem = await _write_as_vm(pool, scratch, launcher)
     finally:
-        await _remove(place)
+        await _remove(scratch)
     return (
         problem
-        or judge_space(pool, space, reserved_bytes)
-        or ok(f"{pool.path} is writable, {readable(space.free_bytes)} free")
+        or check_space(pool, space, reserved_bytes)
+        or ok(f"{pool.path} is writable, {format_size(space.free_bytes)} free")
     )
 
 
-def judge_space(pool: Pool, space: Space, reserved_bytes: int) -> Finding | None:
-    free = f"{pool.path} has {readable(space.free_bytes)} of {readable(space.size_bytes)} free"
+def check_space(pool: Pool, space: Space, reserved_bytes: int) -> Finding | None:
+    free = (
+        f"{pool.path} has {format_size(space.free_bytes)} of {format_size(space.size_bytes)} free"
+    )
     remedy = "delete unused images, snapshots or VMs, or grow the file system"
     if space.free_bytes <= reserved_bytes:
-        reserve = f"vm.reserved_disk_bytes reserves {readable(reserved_bytes)}"
+        reserve = f"vm.reserved_disk_bytes reserves {format_size(reserved_bytes)}"
         return failed("pool.full", f"{free} and {reserve}: no new disk fits", remedy)
-    if space.free_bytes < LOW_SPACE_SHARE * space.size_bytes:
+    if space.free_bytes < LOW_SPACE_RATIO * space.size_bytes:
         return warning("pool.low_space", f"{free}; VMs pause when it is full", remedy)
     return None
 
@@ -88,10 +90,10 @@ async def _remove(place: Path) -> None:
         await trio.to_thread.run_sync(shutil.rmtree, place, True, abandon_on_cancel=True)
 
 
-def _node_cannot_write(pool: Pool, error: VmError | OSError, unit: str | None) -> Finding:
+def _diagnose_write_error(pool: Pool, error: VmError | OSError, unit: str | None) -> Finding:
     """Explain why the node cannot write to *pool*, without touching it: its server may hang."""
     cause = error if isinstance(error, OSError) else error.__cause__
-    if isinstance(cause, NotThePoolError):
+    if isinstance(cause, PoolMismatchError):
         return failed(
             "pool.absent",
             str(cause),
@@ -121,7 +123,7 @@ def _node_cannot_write(pool: Pool, error: VmError | OSError, unit: str | None) -
             f"{pool.path} is read-only inside {unit}",
             "make the directory writable in a drop-in, and make the node's user its owner",
             chown,
-            *_allow_writing(unit, pool),
+            *_allow_write_commands(unit, pool),
         )
     if number == errno.EROFS:
         return failed(
@@ -131,7 +133,7 @@ def _node_cannot_write(pool: Pool, error: VmError | OSError, unit: str | None) -
             f"findmnt --target {path}",
         )
     if number in (errno.EACCES, errno.EPERM):
-        own = " ".join(f"-name {one.name} -o" for one in (pool.images, pool.machines))
+        own = " ".join(f"-name {one.name} -o" for one in (pool.images, pool.vms))
         return failed(
             "pool.permission",
             f"the node's user {user} may not write to {pool.path}",
@@ -154,21 +156,21 @@ def _node_cannot_write(pool: Pool, error: VmError | OSError, unit: str | None) -
 async def _write_as_vm(pool: Pool, place: Path, launcher: Launcher) -> Finding | None:
     file = place / "vm"
     try:
-        said = (await probe(launcher, "touch", str(file), directory=place)).output
+        output = (await probe(launcher, "touch", str(file), directory=place)).output
     except VmError as exc:
         if exc.remedy:
             return from_error("pool.vm_access", exc, "")
-        said = exc.why
+        output = exc.why
     if await trio.Path(file).exists():
         return None
-    reason = said.rpartition(": ")[2]
+    reason = output.rpartition(": ")[2]
     summary = f"the VMs' user {await vm_user(launcher)} cannot write to {pool.path}: {reason}"
     if reason == os.strerror(errno.EROFS):
         return failed(
             "pool.launcher_sandbox",
             summary,
             "make the pool writable in a drop-in for the launcher",
-            *_allow_writing(LAUNCHER_UNIT, pool),
+            *_allow_write_commands(LAUNCHER_UNIT, pool),
         )
     return failed(
         "pool.vm_access",
@@ -178,7 +180,7 @@ async def _write_as_vm(pool: Pool, place: Path, launcher: Launcher) -> Finding |
     )
 
 
-def _allow_writing(unit: str, pool: Pool) -> tuple[str, ...]:
+def _allow_write_commands(unit: str, pool: Pool) -> tuple[str, ...]:
     # The dash lets the service start while the pool is not mounted.
     value = f"-{pool.path}".replace("%", "%%")
     if re.search(r"""[\s"'\\]""", value):

@@ -17,7 +17,7 @@ from novacron import __version__
 from novacron.component import JsonObject, NodeView
 from novacron.config.schema import VmSettings
 from novacron.data_directory import DataDirectory
-from novacron.environment.machine import Machine as Host
+from novacron.environment.host_files import HostFiles as Host
 from novacron.errors import NovaCronError
 from novacron.orchestration.doctor import bridges, etcd, host, kvm, launcher, pools, versions
 from novacron.orchestration.doctor.findings import (
@@ -71,7 +71,7 @@ class Doctor:
         self._launcher = Launcher(settings, data)
         self._trial_vm = TrialVm(own.id, hypervisor, self._launcher, storage)
         self._code_at_start = versions.code_fingerprint(versions.PACKAGE_DIRECTORY)
-        versions.HOST_VERSIONS.serve(peers, self._answer_versions)
+        versions.HOST_VERSIONS.serve(peers, self._serve_versions)
 
     async def remove_leftovers(self) -> None:
         """Remove the test VM that a crash of the node left behind."""
@@ -85,7 +85,7 @@ class Doctor:
         unit = host.own_unit(Host())
         findings = await run_checks(self._checks(unit), timeout_seconds)
         if unit is None:
-            findings = [(check, _without_units(finding)) for check, finding in findings]
+            findings = [(check, _without_unit_commands(finding)) for check, finding in findings]
         return report(self._own.name, findings)
 
     def _checks(self, unit: str | None) -> dict[str, Check]:
@@ -153,7 +153,7 @@ class Doctor:
             version = (await self._hypervisor.qemu()).text
         except VmError as exc:
             return from_error("qemu.unusable", exc, "reinstall QEMU")
-        return versions.unsupported(versions.QEMU, version) or ok(version)
+        return versions.check_supported(versions.QEMU, version) or ok(version)
 
     async def _check_quorum(self) -> Finding:
         if self._state is None or not self._state.available:
@@ -165,7 +165,7 @@ class Doctor:
             )
         cluster = await self._state.describe()
         etcd_log = None if self._state.uses_external_etcd else self._data.log / "etcd.log"
-        return etcd.judge_quorum(cluster, self._own.id, etcd_log)
+        return etcd.check_quorum(cluster, self._own.id, etcd_log)
 
     async def _check_peers(self) -> Finding:
         return await versions.check_peers(self._peers, await self._versions())
@@ -179,11 +179,11 @@ class Doctor:
             found["etcd"] = await etcd.installed_version()
         return found
 
-    async def _answer_versions(self, node: str, request: Empty) -> versions.HostVersions:
+    async def _serve_versions(self, node: str, request: Empty) -> versions.HostVersions:
         return versions.HostVersions(versions=await self._versions(), time=time.time())
 
 
-def _without_units(finding: Finding) -> Finding:
+def _without_unit_commands(finding: Finding) -> Finding:
     """Drop the commands about NovaCron's systemd units, for a node that was started by hand."""
     commands = [one for one in finding.commands if not re.search(r"novacron\S*\.service", one)]
     return finding._replace(commands=commands)
@@ -191,4 +191,4 @@ def _without_units(finding: Finding) -> Finding:
 
 async def _check_python() -> Finding:
     version = platform.python_version()
-    return versions.unsupported(versions.PYTHON, version) or ok(version)
+    return versions.check_supported(versions.PYTHON, version) or ok(version)

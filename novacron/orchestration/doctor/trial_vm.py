@@ -69,12 +69,12 @@ class TrialVm:
         self._launcher = launcher
         self._pools = pools
         self._run_directory = hypervisor.directory(self.id)
-        self._turn = trio.Lock()
+        self._lock = trio.Lock()
 
     async def check(self) -> Finding:
         if not await is_reachable(self._launcher):
             return NEEDS_LAUNCHER
-        async with self._turn:
+        async with self._lock:
             try:
                 await self.remove_leftovers()
                 return await self._run()
@@ -97,13 +97,13 @@ class TrialVm:
         Raises VmError if the launcher is unreachable; the files stay, so that a later run retries.
         """
         if await trio.Path(self._run_directory).exists():
-            await self._end_qemu()
+            await self._kill_qemu()
         driver = driver_for(self._pools, LOCAL)
         if await driver.has_vm(self.id):
             await driver.delete_vm(self.id)
         await trio.to_thread.run_sync(shutil.rmtree, self._run_directory, True)
 
-    async def _end_qemu(self) -> str:
+    async def _kill_qemu(self) -> str:
         """Kill the test VM's QEMU, remove it from the launcher, and return its exit status."""
         # Ask the launcher: /proc shows a process as exited before its last thread has.
         while child := next((c for c in await self._launcher.children() if c.id == self.id), None):
@@ -116,11 +116,11 @@ class TrialVm:
         return ""
 
     async def _run(self) -> Finding:
-        facts = await self._hypervisor.facts()
+        facts = await self._hypervisor.capabilities()
         challenge = secrets.token_bytes(_CHALLENGE_BYTES)
         response = bytes((byte & 15) + ord("a") for byte in challenge)
         disk = await self._create_disk(challenge)
-        machine = Vm(
+        vm = Vm(
             id=self.id,
             name=NAME,
             memory_bytes=MEMORY_BYTES,
@@ -129,13 +129,13 @@ class TrialVm:
             nics=(Nic(mac="52:54:00:00:00:01"),),
         )
         started_at = trio.current_time()
-        process = (await self._hypervisor.start(machine, {})).process
-        if not await self._console_shows(response, process):
-            said = await trio.to_thread.run_sync(self._hypervisor.failure, self.id)
-            how = await self._end_qemu()
+        process = (await self._hypervisor.start(vm, {})).process
+        if not await self._wait_for_console(response, process):
+            message = await trio.to_thread.run_sync(self._hypervisor.last_error, self.id)
+            status = await self._kill_qemu()
             return failed(
                 "vm.qemu_ended",
-                f"QEMU exited before the guest ran ({how or 'no status'}): {said or 'no message'}",
+                f"QEMU exited before the guest ran ({status or 'no status'}): {message or 'no message'}",
                 "fix the problem that QEMU reports; if it was killed, check the kernel log",
                 "journalctl -k -n 20",
             )
@@ -158,7 +158,7 @@ class TrialVm:
         await driver_for(self._pools, LOCAL).create(file, DISK_BYTES, boot_sector(challenge))
         return Disk(name="root", file=file, size_bytes=DISK_BYTES, slot=BOOT_DISK_SLOT)
 
-    async def _console_shows(self, response: bytes, process: Process) -> bool:
+    async def _wait_for_console(self, response: bytes, process: Process) -> bool:
         """Wait for *response* on the serial console; return False if QEMU exits first."""
         console = trio.Path(self._run_directory / CONSOLE_LOG)
         while is_running(process.pid, process.started):

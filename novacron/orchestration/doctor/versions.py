@@ -19,9 +19,9 @@ from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers, UnknownRequestError
 from novacron.record import Record
 
-PEER_SECONDS: Final = 10.0
+PEER_TIMEOUT_SECONDS: Final = 10.0
 MAX_SKEW_SECONDS: Final = 2.0
-MOST_NAMES: Final = 5
+MAX_LISTED_PROBLEMS: Final = 5
 PACKAGE_DIRECTORY: Final = Path(__file__).parents[2]
 
 
@@ -34,19 +34,19 @@ class HostVersions(PeerMessage):
 HOST_VERSIONS: Final = PeerCall("host.versions", Empty, HostVersions)
 
 
-class Supported(Record):
+class VersionRange(Record):
     name: str
     oldest: tuple[int, ...]
     newest: tuple[int, ...]
     """A shorter tuple includes all versions with that prefix."""
 
 
-QEMU: Final = Supported("QEMU", (6, 2), (11,))
-ETCD: Final = Supported("etcd", (3, 4), (3, 6))
-PYTHON: Final = Supported("Python", (3, 11), (3, 14))
+QEMU: Final = VersionRange("QEMU", (6, 2), (11,))
+ETCD: Final = VersionRange("etcd", (3, 4), (3, 6))
+PYTHON: Final = VersionRange("Python", (3, 11), (3, 14))
 
 
-def unsupported(supported: Supported, version: str) -> Finding | None:
+def check_supported(supported: VersionRange, version: str) -> Finding | None:
     name, oldest, newest = supported
     numbers = tuple(int(number) for number in re.findall(r"\d+", version)[:2])
     span = " to ".join(".".join(map(str, end)) for end in (oldest, newest))
@@ -83,9 +83,9 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
     async def compare(node: Node) -> None:
         asked_at = time.time()
         try:
-            with trio.fail_after(PEER_SECONDS):
+            with trio.fail_after(PEER_TIMEOUT_SECONDS):
                 theirs = await HOST_VERSIONS.call(
-                    peers, node.id, Empty(), timeout_seconds=PEER_SECONDS
+                    peers, node.id, Empty(), timeout_seconds=PEER_TIMEOUT_SECONDS
                 )
         except UnknownRequestError:
             problems["versions"].append(f"{node.name} runs an older NovaCron")
@@ -115,10 +115,12 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
         others = "the other node has" if len(nodes) == 1 else f"{len(nodes)} other nodes have"
         return ok(f"{others} the same versions and time")
     lines = [line for kind in kinds for line in sorted(problems[kind])]
-    more = f"; and {len(lines) - MOST_NAMES} more" if len(lines) > MOST_NAMES else ""
+    more = (
+        f"; and {len(lines) - MAX_LISTED_PROBLEMS} more" if len(lines) > MAX_LISTED_PROBLEMS else ""
+    )
     return warning(
         f"peers.{kinds[0]}",
-        "; ".join(lines[:MOST_NAMES]) + more,
+        "; ".join(lines[:MAX_LISTED_PROBLEMS]) + more,
         "; ".join(remedies[kind] for kind in kinds),
     )
 

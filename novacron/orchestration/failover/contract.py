@@ -6,12 +6,12 @@ from collections.abc import Collection, Mapping
 from typing import Protocol
 
 
-class Hosted(Protocol):
+class LocalVms(Protocol):
     """The local VMs, as the fail-over engine sees them."""
 
     def ids(self) -> Collection[str]: ...
 
-    def marked(self) -> Collection[str]:
+    def marked_ids(self) -> Collection[str]:
         """Return the ids of the VMs that are durably marked as open to takeover by other nodes."""
         ...
 
@@ -19,24 +19,24 @@ class Hosted(Protocol):
 
     async def unmark(self, id: str) -> None: ...
 
-    def busy(self, id: str) -> bool:
+    def is_busy(self, id: str) -> bool:
         """Return whether a running task is changing the VM's spec."""
         ...
 
-    def description(self, id: str) -> bytes | None:
+    def encode_spec(self, id: str) -> bytes | None:
         """Return the spec from which another node can start the VM; None without fail-over."""
         ...
 
-    def runs(self, id: str) -> bool: ...
+    def is_running(self, id: str) -> bool: ...
 
-    async def watch(self, ids: Collection[str], until: float | None) -> Collection[str]:
+    async def set_watchdog(self, ids: Collection[str], until: float | None) -> Collection[str]:
         """Arm the watchdog to freeze the running VMs at *until*; return the ids that it covers.
 
         Frozen VMs resume if *until* is in the future. None disarms the watchdog.
         """
         ...
 
-    async def ranks(
+    async def rank_vms(
         self, described: Mapping[str, bytes], lost: Collection[str]
     ) -> Mapping[str, int | str]:
         """Return this node's placement rank for each VM (0 is best), or why it has none."""
@@ -54,7 +54,7 @@ class Hosted(Protocol):
         """Kill and unregister a VM that another node now owns, keeping its disks."""
         ...
 
-    def noticed(
+    def report_lost_nodes(
         self, lost: Collection[str], doubtful: Collection[str], removed: Collection[str]
     ) -> None:
         """Report which nodes are lost, and which may be lost but keep their VMs (*doubtful*).
@@ -63,6 +63,6 @@ class Hosted(Protocol):
         """
         ...
 
-    def paused(self, *, away: bool) -> None:
+    def report_frozen(self, *, away: bool) -> None:
         """Report that the marked VMs are now frozen (*away*) or have resumed."""
         ...

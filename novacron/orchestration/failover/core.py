@@ -7,16 +7,16 @@ from typing import Final, Literal
 
 from novacron.record import Record
 
-TURN: Final = 2.0
+RANK_DELAY_SECONDS: Final = 2.0
 """How long a node has to take a VM over before the next-ranked node may."""
-AGAIN: Final = 10.0
+BACKOFF_SECONDS: Final = 10.0
 """Initial delay before retrying a VM that failed to start here; doubles with each failure."""
-LONGEST_AGAIN: Final = 600.0
+MAX_BACKOFF_SECONDS: Final = 600.0
 
 Step = Literal["none", "claim", "describe", "release", "adopt", "yield", "take"]
 
 
-class Seen(Record):
+class VmView(Record):
     """One node's view of a VM's fail-over state."""
 
     owner: str | None
@@ -31,7 +31,7 @@ class Seen(Record):
     """Whether the spec in the cluster state matches the local one."""
 
 
-def step(own: str, seen: Seen, lost: Collection[str]) -> Step:
+def next_step(own: str, seen: VmView, lost: Collection[str]) -> Step:
     """Return the next fail-over step for a VM on the node *own*, whose lease is confirmed.
 
     *lost* holds the ids of the nodes that have been fenced.
@@ -52,14 +52,18 @@ def step(own: str, seen: Seen, lost: Collection[str]) -> Step:
     return "take" if not seen.owner or seen.owner in lost else "none"
 
 
-def may_try(rank: int, waited: float) -> bool:
+def may_take_over(rank: int, waited: float) -> bool:
     """Return whether a node of this *rank* has *waited* enough seconds to take a VM over.
 
     Views differ between nodes, so two may both rank first; the faster one wins.
     """
-    return waited >= rank * TURN
+    return waited >= rank * RANK_DELAY_SECONDS
 
 
-def pause(failures: int) -> float:
+def backoff_seconds(failures: int) -> float:
     """Return the delay before retrying a VM that has failed to start *failures* times."""
-    return min(LONGEST_AGAIN, AGAIN * 2.0 ** min(failures - 1, 10)) if failures else 0.0
+    return (
+        min(MAX_BACKOFF_SECONDS, BACKOFF_SECONDS * 2.0 ** min(failures - 1, 10))
+        if failures
+        else 0.0
+    )

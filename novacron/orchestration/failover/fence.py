@@ -11,13 +11,13 @@ from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.orchestration.failover.engine import Failover
 from novacron.orchestration.failover.ownership import Ownership
 from novacron.orchestration.replication.status import ReplicationStatus
+from novacron.orchestration.vms.failover_checks import failover_blocker
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.survival import obstacle
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Stored, Vm
 from novacron.vm.storage.pools import Pools
 
-MARK: Final = "shared_vm"
+MARK_KIND: Final = "shared_vm"
 """Kind of the host records that mark a VM as open to takeover by other nodes."""
 QUORUM_WAIT_SECONDS: Final = 20.0
 """How long a task waits to learn whether this node owns its VM."""
@@ -28,7 +28,7 @@ class _Mark(Stored):
 
 
 def mark_record(id: str) -> Put:
-    return Put(MARK, id, None, _Mark(id=id).model_dump_json())
+    return Put(MARK_KIND, id, None, _Mark(id=id).model_dump_json())
 
 
 class ClusterFence:
@@ -58,7 +58,7 @@ class ClusterFence:
     async def open(self) -> None:
         """Load the fail-over marks. Raises DatabaseError."""
         # Read only the keys: a VM with a corrupt mark may still be running on another node.
-        self.marked = await self._records.ids(MARK)
+        self.marked = await self._records.ids(MARK_KIND)
 
     def connect(self, engine: Failover) -> None:
         """Attach the fail-over engine once the node has reached the cluster state."""
@@ -70,7 +70,7 @@ class ClusterFence:
         self.marked.add(id)
 
     async def unmark(self, id: str) -> None:
-        await self._records.apply(Remove(MARK, id))
+        await self._records.apply(Remove(MARK_KIND, id))
         self.marked.discard(id)
 
     def deadline(self, id: str, name: str) -> float | None:
@@ -92,7 +92,7 @@ class ClusterFence:
         if id in self.marked:
             await self._connected.wait()
             assert self.engine is not None
-            await self.engine.settled(id)
+            await self.engine.wait_settled(id)
 
     async def share(self, vm: Vm) -> None:
         if vm.id in self.marked:
@@ -101,18 +101,18 @@ class ClusterFence:
             if self.engine is None:
                 self.deadline(vm.id, vm.name)
             else:
-                await self.engine.shared(vm.id, vm.name)
+                await self.engine.wait_published(vm.id, vm.name)
 
     def exposed(self, vm: Vm) -> str:
         if vm.on_node_loss != "restart":
             return ""
-        if why := obstacle(vm, self._inventory.images, self._pools.all()):
+        if why := failover_blocker(vm, self._inventory.images, self._pools.all()):
             return why
         if vm.replicate_seconds and not self._replication.get(vm.id).holder:
             return "no other node has a replica of the VM yet"
         if self.engine is None:
             return "this node is not connected to a cluster"
-        return self.engine.why_not() or self.engine.exposed(vm.id)
+        return self.engine.why_unavailable() or self.engine.why_unprotected(vm.id)
 
     def replica(self, vm: Vm) -> JsonObject | None:
         return self._replication.view(vm)

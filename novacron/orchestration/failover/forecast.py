@@ -18,7 +18,7 @@ from novacron.orchestration.catalog.records import VmRecord
 from novacron.orchestration.catalog.service import Catalog
 from novacron.orchestration.failover.fence import ClusterFence
 from novacron.orchestration.failover.hosted import STOPPED_REPLICA
-from novacron.orchestration.hosts.neighbours import PATIENCE, Neighbour, Neighbours
+from novacron.orchestration.hosts.neighbours import QUERY_TIMEOUT_SECONDS, Neighbour, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.hosts.status import HostStatus
 from novacron.orchestration.hosts.vm_list import RUNNING_STATES
@@ -26,19 +26,19 @@ from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers, UnknownRequestError
 from novacron.orchestration.pools.proofs import SharingProofs
 from novacron.orchestration.scheduler.baseline import possible_features
-from novacron.orchestration.scheduler.candidates import fleet, host_of, need_of_listed
+from novacron.orchestration.scheduler.candidates import build_fleet, host_of, need_of_listed
 from novacron.orchestration.vms.admission import Admission
-from novacron.orchestration.vms.service import Machines
-from novacron.orchestration.vms.survival import obstacle
+from novacron.orchestration.vms.failover_checks import failover_blocker
+from novacron.orchestration.vms.service import VmService
 from novacron.placement.hosts import Need
 from novacron.placement.processors import features
-from novacron.placement.rules import lacking
+from novacron.placement.rules import find_shortage
 from novacron.record import Record
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.images import image_file
+from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import Pools
 
-OBSTACLES_SECONDS: Final = 2 * PATIENCE
+OBSTACLES_SECONDS: Final = 2 * QUERY_TIMEOUT_SECONDS
 
 
 class ObstaclesRequest(PeerMessage):
@@ -82,7 +82,7 @@ class Forecast:
         catalog: Catalog,
         pools: Pools,
         admission: Admission,
-        machines: Machines,
+        vms: VmService,
         fence: ClusterFence,
         host: OwnHost,
         neighbours: Neighbours,
@@ -94,7 +94,7 @@ class Forecast:
         self._catalog = catalog
         self._pools = pools
         self._admission = admission
-        self._machines = machines
+        self._vms = vms
         self._fence = fence
         self._host = host
         self._neighbours = neighbours
@@ -104,11 +104,11 @@ class Forecast:
         self._fill_to = fill_to
 
     def serve(self) -> None:
-        OBSTACLES.serve(self._peers, self._obstacles)
+        OBSTACLES.serve(self._peers, self._list_obstacles)
 
-    async def losses(self, voters: Mapping[str, bool]) -> list[JsonObject]:
+    async def simulate_losses(self, voters: Mapping[str, bool]) -> list[JsonObject]:
         """Simulate the loss of each node that is up. *voters* maps voter ids to their health."""
-        survivors = await self.survivors(await self._neighbours.look(), ())
+        survivors = await self.query_survivors(await self._neighbours.query_all(), ())
         found = []
         for lost in sorted(survivors, key=lambda one: one.status.name.lower()):
             serving = sum(serves for id, serves in voters.items() if id != lost.status.id)
@@ -117,7 +117,9 @@ class Forecast:
             outcomes = {vm["id"]: Outcome(why=vm["exposed"]) for vm in vms if vm.get("exposed")}
             rest = [vm for vm in vms if vm["id"] not in outcomes]
             if keeps_quorum:
-                outcomes |= await self.place(rest, [one for one in survivors if one is not lost])
+                outcomes |= await self.place_vms(
+                    rest, [one for one in survivors if one is not lost]
+                )
             else:
                 why = f"the other voters have no quorum without {lost.status.name}"
                 outcomes |= {vm["id"]: Outcome(why=why) for vm in rest}
@@ -140,7 +142,7 @@ class Forecast:
             )
         return found
 
-    async def survivors(
+    async def query_survivors(
         self, neighbours: Sequence[Neighbour], lost: Collection[str]
     ) -> list[Survivor]:
         """Return the reachable nodes, with what each lacks for the VMs of *lost* (empty: all)."""
@@ -160,32 +162,30 @@ class Forecast:
         async with trio.open_nursery() as nursery:
             for one in up:
                 nursery.start_soon(ask, one.node.id)
-            obstacles = await self._obstacles("", request)
+            obstacles = await self._list_obstacles("", request)
         return [
-            Survivor(await self._host.status(), self._machines.list(), obstacles),
-            *(
-                Survivor(one.host, list(one.machines), answers[one.node.id])
-                for one in up
-                if one.host
-            ),
+            Survivor(await self._host.status(), self._vms.list(), obstacles),
+            *(Survivor(one.host, list(one.vms), answers[one.node.id]) for one in up if one.host),
         ]
 
-    async def place(
+    async def place_vms(
         self, vms: Sequence[JsonObject], survivors: Sequence[Survivor]
     ) -> dict[str, Outcome]:
         """Return the node on which each of the listed VMs would restart, by VM id."""
         if not vms:
             return {}
-        hosts = await fleet((host_of(one.status, one.vms) for one in survivors), self._fill_to)
+        hosts = await build_fleet(
+            (host_of(one.status, one.vms) for one in survivors), self._fill_to
+        )
         ports = {
-            one.status.id: _ports(vm for vm in one.vms if vm["state"] in RUNNING_STATES)
+            one.status.id: _published_ports(vm for vm in one.vms if vm["state"] in RUNNING_STATES)
             for one in survivors
         }
         found = {}
         for vm in sorted(vms, key=lambda vm: vm["id"]):
             await trio.lowlevel.checkpoint()
-            id, runs, need = vm["id"], vm.get("wanted") == "running", _need(vm)
-            wanted_ports = _ports([vm] if runs else [])
+            id, runs, need = vm["id"], vm.get("wanted") == "running", _required_resources(vm)
+            wanted_ports = _published_ports([vm] if runs else [])
             if vm.get("replica") and not runs:
                 found[id] = Outcome(why=STOPPED_REPLICA)
                 continue
@@ -195,7 +195,7 @@ class Forecast:
                 order, excluded = [one.status.id for one in able], {}
                 for node in order:
                     free = {name: left[hosts.index(node)] for name, left in hosts.free.items()}
-                    excluded[node] = lacking(free, need.amounts)
+                    excluded[node] = find_shortage(free, need.amounts)
             else:
                 decision = hosts.decide(need)
                 able, excluded = list(survivors), decision.excluded
@@ -213,7 +213,7 @@ class Forecast:
             }
             names = {one.status.id: one.status.name for one in able}
             if target := next((node for node in order if not reasons[node]), None):
-                hosts.put(need, hosts.index(target))
+                hosts.add_vm(need, hosts.index(target))
                 ports[target] |= wanted_ports
                 found[id] = Outcome(node=names[target])
             else:
@@ -228,11 +228,11 @@ class Forecast:
 
     # --- What this node lacks ----------------------------------------------------------------------
 
-    async def _obstacles(self, caller: str, request: ObstaclesRequest) -> Obstacles:
+    async def _list_obstacles(self, caller: str, request: ObstaclesRequest) -> Obstacles:
         engine = self._fence.engine
         if engine is None:
             return Obstacles(for_all="node is not connected to the cluster state")
-        if why := engine.why_not():
+        if why := engine.why_unavailable():
             return Obstacles(for_all=why)
         status = await self._host.status()
         if not status.has_qemu:
@@ -250,14 +250,14 @@ class Forecast:
         for id, record in records.items():
             await trio.lowlevel.checkpoint()
             try:
-                why = await self._obstacle(record, own_features, known)
+                why = await self._find_obstacle(record, own_features, known)
             except NovaCronError as exc:
                 why = f"{exc.what}: {exc.why}" if exc.why else exc.what
             if why := why or refusals.get(id, ""):
                 found[id] = why
         return Obstacles(by_vm=found)
 
-    async def _obstacle(
+    async def _find_obstacle(
         self, record: VmRecord, own_features: Set[str], known: dict[tuple[str, ...], str]
     ) -> str:
         """Return why this node cannot run the VM, if so. *known* caches pool and image checks."""
@@ -270,9 +270,9 @@ class Forecast:
         images = {image.id: image for image in record.boot_images()}
         files = [(image.pool, image_file(image)) for image in images.values()]
         files += [(one.pool, one.file) for one in vm.disks if one.kind == "cdrom" and one.file]
-        if absent := self._pools.absent({*record.pool_ids, *(pool for pool, _ in files)}):
+        if absent := self._pools.absence_error({*record.pool_ids, *(pool for pool, _ in files)}):
             return f"{absent.what}: {absent.why}"
-        if why := obstacle(vm, images, self._pools.all()):
+        if why := failover_blocker(vm, images, self._pools.all()):
             return why
         for name, id in record.pool_ids.items():
             pool, stamp = self._pools.get(name), record.pool_stamps.get(name, "")
@@ -280,7 +280,7 @@ class Forecast:
                 return f"pool {name} has a different identity than on {record.node_name}"
             key = name, record.node, stamp
             if stamp and key not in known:
-                known[key] = await self._proofs.doubt(pool, record.node, stamp)
+                known[key] = await self._proofs.mismatch_reason(pool, record.node, stamp)
             if known.get(key):
                 return f"pool {name} appears to be a copy: {known[key]}"
         for name, file in files:
@@ -292,12 +292,12 @@ class Forecast:
         return ""
 
 
-def _need(vm: JsonObject) -> Need:
+def _required_resources(vm: JsonObject) -> Need:
     need = need_of_listed(vm)
     if vm.get("wanted") != "running":
         need = need._replace(amounts=dict.fromkeys(need.amounts, 0))
     return need
 
 
-def _ports(vms: Iterable[JsonObject]) -> set[tuple[str, int]]:
+def _published_ports(vms: Iterable[JsonObject]) -> set[tuple[str, int]]:
     return {(port["protocol"], port["host_port"]) for vm in vms for port in vm.get("publish", ())}

@@ -15,20 +15,25 @@ from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.service import Catalog
-from novacron.orchestration.events import Events
 from novacron.orchestration.failover.fence import ClusterFence, mark_record
-from novacron.orchestration.hosts.neighbours import SHORT_PATIENCE, Neighbours
+from novacron.orchestration.hosts.neighbours import SHORT_TIMEOUT_SECONDS, Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.pools.proofs import SharingProofs
 from novacron.orchestration.replication.service import Replication
-from novacron.orchestration.scheduler.candidates import fleet, host_of, host_of_neighbour, need_of
-from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.scheduler.candidates import (
+    build_fleet,
+    host_of,
+    host_of_neighbour,
+    need_of,
+)
 from novacron.orchestration.vms.admission import Admission, Purpose
+from novacron.orchestration.vms.failover_checks import failover_blocker
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
-from novacron.orchestration.vms.service import Machines
-from novacron.orchestration.vms.survival import obstacle
+from novacron.orchestration.vms.service import VmService
 from novacron.placement.hosts import disk
+from novacron.tasks.events import Events
+from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.spec import Image, Stored, Taken, Vm, next_generation
@@ -38,10 +43,10 @@ from novacron.vm.versions import FIRST_SPEC_VERSION, required_version
 
 log = logging.getLogger("novacron.failover")
 
-POWER: Final = frozenset({"vm.start", "vm.stop", "vm.restart"})
+POWER_TASKS: Final = frozenset({"vm.start", "vm.stop", "vm.restart"})
 """Task kinds that do not change a VM's spec."""
-GONE: Final = 5.0
-STANDS_STILL: Final = "this node cannot reach a quorum, and another node may be running the VM"
+KILL_WAIT_SECONDS: Final = 5.0
+FROZEN_REASON: Final = "this node cannot reach a quorum, and another node may be running the VM"
 STOPPED_REPLICA: Final = "the VM is stopped, and its replica lacks its snapshots and latest writes"
 NEWER_SPEC_LABEL: Final = "novacron.newer-spec"
 """A host label that no host has. Releases without spec versions refuse a VM that requires it."""
@@ -92,7 +97,7 @@ class Description(Stored):
         )
 
 
-class HostedMachines:
+class HostedVms:
     def __init__(
         self,
         records: HostRecords,
@@ -103,7 +108,7 @@ class HostedMachines:
         admission: Admission,
         hypervisor: Hypervisor,
         power: Power,
-        machines: Machines,
+        vms: VmService,
         fence: ClusterFence,
         own: OwnHost,
         neighbours: Neighbours,
@@ -119,7 +124,7 @@ class HostedMachines:
         self._tasks = tasks
         self._admission = admission
         self._hypervisor = hypervisor
-        self._machines = machines
+        self._vms = vms
         self._fence = fence
         self._inventory = inventory
         self._power = power
@@ -129,42 +134,42 @@ class HostedMachines:
         self._proofs = proofs
         self._promoting: set[str] = set()
         self._fill_to = settings.fill_to
-        self._noticed: dict[str, str] = {}
+        self._node_states: dict[str, str] = {}
         """Last reported state of each node whose heartbeats are missing."""
         self._starts = trio.CapacityLimiter(settings.parallel_starts)
 
     # --- Queries -------------------------------------------------------------------------------
 
     def ids(self) -> Collection[str]:
-        return self._inventory.machines.keys()
+        return self._inventory.vms.keys()
 
-    def marked(self) -> Collection[str]:
+    def marked_ids(self) -> Collection[str]:
         return self._fence.marked
 
-    def runs(self, id: str) -> bool:
+    def is_running(self, id: str) -> bool:
         return id in self._power.guests
 
-    def busy(self, id: str) -> bool:
+    def is_busy(self, id: str) -> bool:
         kind = self._tasks.busy(id)
-        return (bool(kind) and kind not in POWER) or id in self._promoting
+        return (bool(kind) and kind not in POWER_TASKS) or id in self._promoting
 
-    def description(self, id: str) -> bytes | None:
-        machine = self._inventory.machines.get(id)
+    def encode_spec(self, id: str) -> bytes | None:
+        vm = self._inventory.vms.get(id)
         if (
-            machine is None
-            or machine.on_node_loss != "restart"
-            or (machine.move is not None and machine.move.state != "arrived")
-            or self.obstacle(machine)
-            or (self._fence.ownership is not None and self._fence.ownership.is_superseded(machine))
+            vm is None
+            or vm.on_node_loss != "restart"
+            or (vm.move is not None and vm.move.state != "arrived")
+            or self.failover_obstacle(vm)
+            or (self._fence.ownership is not None and self._fence.ownership.is_superseded(vm))
         ):
             return None
-        needed = {machine.kernel, machine.initrd}
+        needed = {vm.kernel, vm.initrd}
         images = [one for one in self._inventory.images.values() if one.id in needed]
         holder = self._replication.holder(id)
-        pools = [] if machine.replicate_seconds else sorted(transfer.owned_pools(machine))
+        pools = [] if vm.replicate_seconds else sorted(transfer.owned_pools(vm))
         ids = {name: self._pools.status(self._pools.get(name)).id for name in pools}
         return Description(
-            machine=machine,
+            machine=vm,
             images=tuple(images),
             holder=holder,
             pool_ids=ids,
@@ -172,8 +177,8 @@ class HostedMachines:
             node=self._neighbours.own.id,
         ).encode()
 
-    def obstacle(self, machine: Vm) -> str:
-        return obstacle(machine, self._inventory.images, self._pools.all())
+    def failover_obstacle(self, vm: Vm) -> str:
+        return failover_blocker(vm, self._inventory.images, self._pools.all())
 
     # --- Marks -------------------------------------------------------------------------------------
 
@@ -185,17 +190,17 @@ class HostedMachines:
 
     # --- Power state ---------------------------------------------------------------------------
 
-    async def watch(self, ids: Collection[str], until: float | None) -> Collection[str]:
-        running = [id for id in ids if self.runs(id)]
-        return await self._hypervisor.watch(running, until) if running else ()
+    async def set_watchdog(self, ids: Collection[str], until: float | None) -> Collection[str]:
+        running = [id for id in ids if self.is_running(id)]
+        return await self._hypervisor.set_watchdog(running, until) if running else ()
 
-    def noticed(
+    def report_lost_nodes(
         self, lost: Collection[str], doubtful: Collection[str], removed: Collection[str]
     ) -> None:
         now = dict.fromkeys(lost, "lost") | dict.fromkeys(doubtful, "in doubt")
-        for node in now.keys() | self._noticed.keys():
+        for node in now.keys() | self._node_states.keys():
             state = now.get(node, "back")
-            if state == self._noticed.get(node) or node in removed:
+            if state == self._node_states.get(node) or node in removed:
                 continue
             name = self._catalog.name_of(node)
             self._events.publish("node", node, name, state=state)
@@ -209,14 +214,14 @@ class HostedMachines:
                     name,
                     extra={"peer": name},
                 )
-        self._noticed = now
+        self._node_states = now
 
-    def paused(self, *, away: bool) -> None:
+    def report_frozen(self, *, away: bool) -> None:
         for id in self._fence.marked & self._power.guests.keys():
             guest = self._power.guests[id]
-            guest.hold(STANDS_STILL if away else "")
+            guest.set_frozen(FROZEN_REASON if away else "")
             if away:
-                log.warning("VM frozen: %s", STANDS_STILL, extra={"vm": guest.name})
+                log.warning("VM frozen: %s", FROZEN_REASON, extra={"vm": guest.name})
             else:
                 log.info("VM resumed", extra={"vm": guest.name})
 
@@ -226,19 +231,21 @@ class HostedMachines:
             if lost:
                 # A mount may have changed since this node was ranked.
                 await self.check_storage(described)
-            await self._record(described, lost, None)
+            await self._register_takeover(described, lost, None)
             return
         self._promoting.add(id)
         try:
-            async with self._replication.replica_store.promoted(described.machine) as (
+            async with self._replication.replica_store.promote_replica(described.machine) as (
                 machine,
                 last,
             ):
-                await self._record(Description(machine=machine), lost, last.at)
+                await self._register_takeover(Description(machine=machine), lost, last.at)
         finally:
             self._promoting.discard(id)
 
-    async def _record(self, described: Description, lost: str, replica_at: float | None) -> None:
+    async def _register_takeover(
+        self, described: Description, lost: str, replica_at: float | None
+    ) -> None:
         vm = described.machine
         # A node whose clock is ahead may have taken the VM over since, and failed to start it.
         record = self._catalog.view().get(vm.id)
@@ -250,30 +257,28 @@ class HostedMachines:
                 node=lost, node_name=name, at=time.time(), replica_at=replica_at
             )
         vm = vm.model_copy(update=update)
-        await self.install(described.model_copy(update={"machine": vm}), marked=True)
+        await self.register(described.model_copy(update={"machine": vm}), marked=True)
         if lost:
             log.warning("taking over VM from lost node %s", name, extra={"vm": vm.name})
 
-    async def install(self, described: Description, *, marked: bool) -> None:
+    async def register(self, described: Description, *, marked: bool) -> None:
         """Register another node's VM on this node; *marked* leaves it open to takeover."""
-        machine, id = described.machine, described.machine.id
+        vm, id = described.machine, described.machine.id
         changes: list[Change] = [mark_record(id)] if marked else []
         update: dict[str, object] = {"move": None, "restart_needed": False}
         for part in ("kernel", "initrd"):
-            image = next(
-                (one for one in described.images if one.id == getattr(machine, part)), None
-            )
+            image = next((one for one in described.images if one.id == getattr(vm, part)), None)
             if image is not None:
-                image, putting = self._image(image)
+                image, image_changes = self._register_image(image)
                 update[part] = image.id
-                changes += putting
-        machine = machine.model_copy(update=update)
-        await self._records.apply(*changes, self._inventory.to_record(machine))
+                changes += image_changes
+        vm = vm.model_copy(update=update)
+        await self._records.apply(*changes, self._inventory.to_record(vm))
         if marked:
             self._fence.marked.add(id)
-        self._inventory.cache(machine)
+        self._inventory.cache(vm)
 
-    def _image(self, image: Image) -> tuple[Image, list[Change]]:
+    def _register_image(self, image: Image) -> tuple[Image, list[Change]]:
         """Return the local record of an image, and the changes that create it if it is missing."""
         images = self._inventory.images
         # Match by id, not content: a copy in a local pool would disable the VM's fail-over.
@@ -281,67 +286,63 @@ class HostedMachines:
             return images[image.id], []
         if any(one.name.lower() == image.name.lower() for one in images.values()):
             image = image.model_copy(update={"name": f"{image.name[:54]}-{image.id[:8]}"})
-        self._inventory.image_kept(image)
-        return image, [self._inventory.image_changes(image)]
+        self._inventory.cache_image(image)
+        return image, [self._inventory.image_to_record(image)]
 
     async def run(self, id: str) -> None:
-        machine = self._inventory.machines.get(id)
-        if machine is None or machine.wanted != "running" or self.runs(id):
+        vm = self._inventory.vms.get(id)
+        if vm is None or vm.wanted != "running" or self.is_running(id):
             return
         try:
             async with self._starts:
-                await self._power.start(machine)
+                await self._power.start(vm)
         except NovaCronError as exc:
-            if not machine.replicate_seconds:
+            if not vm.replicate_seconds:
                 raise
             # No other node has the disks, so leave the VM here for its restart policy or operator.
             self._power.last_exit[id] = f"failed to start from its replica: {exc}"
-            log.error("cannot start VM from its replica: %s", exc, extra={"vm": machine.name})
+            log.error("cannot start VM from its replica: %s", exc, extra={"vm": vm.name})
             return
-        if machine.taken is not None:
-            self._events.publish(
-                "vm", id, machine.name, state="running", taken_from=machine.taken.node_name
-            )
+        if vm.taken is not None:
+            self._events.publish("vm", id, vm.name, state="running", taken_from=vm.taken.node_name)
             log.warning(
                 "VM restarted on this node after the loss of %s",
-                machine.taken.node_name,
-                extra={"vm": machine.name},
+                vm.taken.node_name,
+                extra={"vm": vm.name},
             )
 
     async def drop(self, id: str) -> None:
-        machine = self._inventory.machines.get(id)
+        vm = self._inventory.vms.get(id)
         guest = self._power.guests.get(id)
         if guest is not None:
             # Kill it at once, so that it cannot flush cached writes.
             await guest.kill()
-        if machine is not None and machine.replicate_seconds:
-            await self._replication.superseded(machine)
+        if vm is not None and vm.replicate_seconds:
+            await self._replication.trash_superseded(vm)
         # Without a record, nothing restarts the VM.
         await self._inventory.drop(id)
         if guest is not None:
             # A killed process writes nothing, even if a hung disk keeps it from exiting.
-            with trio.move_on_after(GONE):
+            with trio.move_on_after(KILL_WAIT_SECONDS):
                 await guest.settled.wait()
         await self.unmark(id)
         directory = self._hypervisor.directory(id)
         await trio.to_thread.run_sync(lambda: shutil.rmtree(directory, ignore_errors=True))
-        if machine is not None:
-            log.warning(
-                "VM removed from this node: another node owns it", extra={"vm": machine.name}
-            )
+        if vm is not None:
+            log.warning("VM removed from this node: another node owns it", extra={"vm": vm.name})
 
     # --- VMs of other nodes ------------------------------------------------------------------------
 
-    async def ranks(
+    async def rank_vms(
         self, described: Mapping[str, bytes], lost: Collection[str]
     ) -> Mapping[str, int | str]:
-        neighbours = await self._neighbours.look(SHORT_PATIENCE)
+        neighbours = await self._neighbours.query_all(SHORT_TIMEOUT_SECONDS)
         own = await self._own.status()
         hosts = [
-            host_of(own, self._machines.list()),
+            host_of(own, self._vms.list()),
             *(host_of_neighbour(one) for one in neighbours if one.node.id not in lost),
         ]
-        decided = await fleet(hosts, self._fill_to)
+        decided = await build_fleet(hosts, self._fill_to)
         found: dict[str, int | str] = {}
         for id, body in described.items():
             try:
@@ -349,27 +350,27 @@ class HostedMachines:
             except VmUnavailableError as exc:
                 found[id] = str(exc)
                 continue
-            machine = description.machine
-            if machine.replicate_seconds:
+            vm = description.machine
+            if vm.replicate_seconds:
                 found[id] = await self._rank_replicated(description)
                 continue
-            runs = machine.wanted == "running"
-            need = need_of(machine, own, runs=runs)
-            mounted = {disk(pool): 0.0 for pool in _pools(machine)}
+            runs = vm.wanted == "running"
+            need = need_of(vm, own, runs=runs)
+            mounted = {disk(pool): 0.0 for pool in _pool_names(vm)}
             decision = decided.decide(need._replace(amounts={**need.amounts, **mounted}))
             order = [candidate.host.id for candidate in decision.candidates]
             if order:
                 # Reserve the capacity, or all VMs would go to one node whether they fit or not.
-                decided.put(need, decided.index(order[0]))
+                decided.add_vm(need, decided.index(order[0]))
             if own.id not in order:
                 found[id] = decision.excluded.get(own.id, "another node is a better fit")
                 continue
             try:
-                await self.check(machine, runs=runs)
+                await self.check_admission(vm, runs=runs)
                 await self.check_storage(description)
             except NovaCronError as exc:
                 found[id] = str(exc)
-                decided.take(need, decided.index(order[0]))
+                decided.remove_vm(need, decided.index(order[0]))
             else:
                 found[id] = order.index(own.id)
         return found
@@ -381,15 +382,18 @@ class HostedMachines:
         if described.holder != self._neighbours.own.id:
             return "the replica is on another node" if described.holder else "no replica exists"
         try:
-            async with self._replication.replica_store.held(described.machine) as (machine, _):
-                await self.check(machine, runs=True)
+            async with self._replication.replica_store.open_replica(described.machine) as (
+                machine,
+                _,
+            ):
+                await self.check_admission(machine, runs=True)
         except NovaCronError as exc:
             return str(exc)
         return 0
 
-    async def check(self, machine: Vm, *, runs: bool) -> None:
+    async def check_admission(self, vm: Vm, *, runs: bool) -> None:
         """Raise NovaCronError if this node cannot host the VM."""
-        await self._admission.admit(machine, Purpose.FAIL_OVER, runs=runs)
+        await self._admission.admit(vm, Purpose.FAIL_OVER, runs=runs)
 
     async def check_storage(self, described: Description) -> None:
         """Raise VmUnavailableError if a pool is missing here or differs from the VM's node's."""
@@ -411,7 +415,9 @@ class HostedMachines:
         for name, stamp in described.pool_stamps.items():
             if not stamp or name not in names:
                 continue
-            if doubt := await self._proofs.doubt(self._pools.get(name), described.node, stamp):
+            if doubt := await self._proofs.mismatch_reason(
+                self._pools.get(name), described.node, stamp
+            ):
                 raise VmUnavailableError(
                     f"{vm.name} cannot run on this node",
                     why=f"pool {name} appears to be a copy of the pool on the VM's node: {doubt}",
@@ -419,5 +425,5 @@ class HostedMachines:
                 )
 
 
-def _pools(machine: Vm) -> Sequence[str]:
-    return sorted({disk.pool for disk in machine.disks} | {machine.pool})
+def _pool_names(vm: Vm) -> Sequence[str]:
+    return sorted({disk.pool for disk in vm.disks} | {vm.pool})

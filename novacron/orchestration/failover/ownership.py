@@ -20,8 +20,8 @@ from novacron.orchestration.catalog.records import TAKEOVERS, VMS, Takeover, VmR
 from novacron.orchestration.catalog.service import Catalog
 from novacron.orchestration.containment import contained
 from novacron.orchestration.hosts.neighbours import Neighbours
-from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
@@ -61,7 +61,7 @@ class Ownership:
         self._own = neighbours.own.id
         self._state_deadline = 0.0
         self._suspects: set[str] = set()
-        self._wanted = trio.Event()
+        self._wakeup = trio.Event()
 
     def open(self) -> None:
         self._state_deadline = trio.current_time() + STATE_WAIT_SECONDS
@@ -70,7 +70,9 @@ class Ownership:
 
     def is_superseded(self, vm: Vm) -> bool:
         """Return whether the cached cluster state shows a newer owner of the VM."""
-        return bool(self._takeover(vm) or self._newer(vm, self._catalog.view().get(vm.id)))
+        return bool(
+            self._find_takeover(vm) or self._record_if_newer(vm, self._catalog.view().get(vm.id))
+        )
 
     async def confirm(self, id: str, *, starting: bool) -> None:
         """Raise VmConflictError if the VM has moved to another node.
@@ -78,19 +80,19 @@ class Ownership:
         With *starting*, also raise VmError if the pool's record is unreadable. Other operations
         proceed: they cannot write to that pool either, and stopping a VM must remain possible.
         """
-        vm = self._inventory.machines.get(id)
+        vm = self._inventory.vms.get(id)
         if vm is None or _is_migrating(vm):
             return
         if starting and vm.replicate_seconds and self._catalog.expects_state():
             await self._check_replica_unused(vm)
         try:
-            node_name = await self.successor(id)
+            node_name = await self.new_owner_name(id)
         except VmError:
             if starting:
                 raise
             return
         if node_name:
-            self._suspect(id)
+            self._schedule_check(id)
             raise VmConflictError(
                 f"{vm.name} is no longer on this node",
                 why=f"the VM moved to {node_name} after this node's record was saved",
@@ -106,8 +108,8 @@ class Ownership:
             await self._catalog.wait_synchronized()
         if self._catalog.is_synchronized() or vm.id in self._marked():
             return
-        for one in await self._neighbours.look():
-            listed = one.machines.get(vm.id) if one.state == "answers" else None
+        for one in await self._neighbours.query_all():
+            listed = one.vms.get(vm.id) if one.state == "answers" else None
             if listed and listed.get("taken_from") == self._neighbours.own.name:
                 raise VmConflictError(
                     f"{vm.name} is no longer on this node",
@@ -115,12 +117,12 @@ class Ownership:
                     remedy="restore the quorum; this node then moves its copy to the trash",
                 )
 
-    async def successor(self, id: str) -> str:
+    async def new_owner_name(self, id: str) -> str:
         """Return the name of the node that a local VM has moved to, if any. Raises VmError."""
-        vm = self._inventory.machines.get(id)
+        vm = self._inventory.vms.get(id)
         if vm is None or _is_migrating(vm):
             return ""
-        newer = self._takeover(vm) or await self._newer_record(vm)
+        newer = self._find_takeover(vm) or await self._find_newer_record(vm)
         return newer.node_name if newer else ""
 
     async def has_left(self, id: str) -> bool:
@@ -129,70 +131,70 @@ class Ownership:
         Checked before a fail-over claim, which would make that node drop its newer copy.
         """
         collections = self._catalog.collections
-        if collections is None or (vm := self._inventory.machines.get(id)) is None:
+        if collections is None or (vm := self._inventory.vms.get(id)) is None:
             return False
         # The view may be as old as a restored data directory.
         shared, _ = await collections.read(VMS, id)
         records = [shared] if shared else []
         pool_records = self._catalog.pool_records
-        if pool_records.is_shared(vm.pool) and not self._pools.absent([vm.pool]):
+        if pool_records.is_shared(vm.pool) and not self._pools.absence_error([vm.pool]):
             with contextlib.suppress(VmError):
                 records += await pool_records.read(id, vm.pool)
-        return any(self._outranks(record, vm) for record in records)
+        return any(self._record_supersedes(record, vm) for record in records)
 
-    def _takeover(self, vm: Vm) -> Takeover | None:
+    def _find_takeover(self, vm: Vm) -> Takeover | None:
         collections = self._catalog.collections
         found = collections and collections.view(TAKEOVERS).get(takeover_key(self._own, vm.id))
         return found if found and found.generation > vm.current_generation() else None
 
-    def _newer(self, vm: Vm, record: VmRecord | None) -> VmRecord | None:
+    def _record_if_newer(self, vm: Vm, record: VmRecord | None) -> VmRecord | None:
         if record is None or vm.id in self._marked():
             return None
-        return record if self._outranks(record, vm) else None
+        return record if self._record_supersedes(record, vm) else None
 
-    def _outranks(self, record: VmRecord, vm: Vm) -> bool:
+    def _record_supersedes(self, record: VmRecord, vm: Vm) -> bool:
         if self._own in (record.node, (record.destination or ("",))[0]) or _is_migrating(vm):
             return False
         return record.generation > vm.current_generation()
 
-    async def _newer_record(self, vm: Vm) -> VmRecord | None:
+    async def _find_newer_record(self, vm: Vm) -> VmRecord | None:
         record = self._catalog.view().get(vm.id)
-        if self._catalog.pool_records.is_shared(vm.pool) and not self._newer(vm, record):
-            if absent := self._pools.absent([vm.pool]):
+        if self._catalog.pool_records.is_shared(vm.pool) and not self._record_if_newer(vm, record):
+            if absent := self._pools.absence_error([vm.pool]):
                 raise absent.with_traceback(None)
-            await self._catalog.catch_up(vm.id)
+            await self._catalog.refresh_from_pool(vm.id)
             in_pool = await self._catalog.pool_records.read(vm.id, vm.pool)
             record = in_pool[-1] if in_pool else None
-        return self._newer(self._inventory.machines.get(vm.id, vm), record)
+        return self._record_if_newer(self._inventory.vms.get(vm.id, vm), record)
 
     # --- Dropping VMs - -----------------------------------------------------------------------------
 
     async def run(self) -> None:
-        for vm in self._inventory.machines.values():
+        for vm in self._inventory.vms.values():
             if self._catalog.pool_records.is_shared(vm.pool):
-                self._suspect(vm.id)
+                self._schedule_check(vm.id)
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._follow_state)
+            nursery.start_soon(self._watch_cluster_state)
             while True:
-                self._wanted = trio.Event()
+                self._wakeup = trio.Event()
                 for id in list(self._suspects):
                     self._suspects.discard(id)
                     decided = False
                     with contained("drop a VM that another node owns", id):
-                        decided = await self._decide(id)
+                        decided = await self._resolve_owner(id)
                     if not decided:
                         self._suspects.add(id)
                 with trio.move_on_after(RETRY_SECONDS if self._suspects else float("inf")):
-                    await self._wanted.wait()
+                    await self._wakeup.wait()
 
-    async def _follow_state(self) -> None:
+    async def _watch_cluster_state(self) -> None:
         await self._catalog.connected.wait()
         collections = self._catalog.collections
         assert collections is not None
         collections.subscribe(VMS, self._record_changed)
         collections.subscribe(TAKEOVERS, self._takeover_changed)
         try:
-            for id in self._inventory.machines:
+            for id in self._inventory.vms:
                 self._record_changed(id)
             for key in collections.view(TAKEOVERS):
                 self._takeover_changed(key)
@@ -202,44 +204,44 @@ class Ownership:
             collections.unsubscribe(self._takeover_changed)
 
     def _record_changed(self, id: str) -> None:
-        if (vm := self._inventory.machines.get(id)) and self.is_superseded(vm):
-            self._suspect(id)
+        if (vm := self._inventory.vms.get(id)) and self.is_superseded(vm):
+            self._schedule_check(id)
 
     def _takeover_changed(self, key: str) -> None:
         node, _, id = key.partition("/")
         if node == self._own:
-            self._suspect(id)
+            self._schedule_check(id)
 
-    def _suspect(self, id: str) -> None:
+    def _schedule_check(self, id: str) -> None:
         self._suspects.add(id)
-        self._wanted.set()
+        self._wakeup.set()
 
-    async def _decide(self, id: str) -> bool:
+    async def _resolve_owner(self, id: str) -> bool:
         """Drop the VM if another node owns it. Return False if the owner is still unknown."""
-        vm = self._inventory.machines.get(id)
-        if vm is not None and self._takeover(vm):
-            await self.give_up(id)
+        vm = self._inventory.vms.get(id)
+        if vm is not None and self._find_takeover(vm):
+            await self.drop_vm(id)
         elif vm is not None and not _is_migrating(vm):
             try:
-                newer = await self._newer_record(vm)
+                newer = await self._find_newer_record(vm)
             except VmError:
                 return False
-            if newer is not None and not await self._ask(vm, newer):
+            if newer is not None and not await self._confirm_with_peer(vm, newer):
                 return False
-        self._acknowledge(id)
+        self._acknowledge_takeover(id)
         return True
 
-    async def _ask(self, vm: Vm, newer: VmRecord) -> bool:
+    async def _confirm_with_peer(self, vm: Vm, newer: VmRecord) -> bool:
         taken = newer.vm().taken
         if taken is not None and taken.node == self._own:
-            await self.give_up(vm.id)
+            await self.drop_vm(vm.id)
             return True
-        others = [one for one in await self._neighbours.look() if one.state == "answers"]
-        if self._inventory.machines.get(vm.id) is not vm:
+        others = [one for one in await self._neighbours.query_all() if one.state == "answers"]
+        if self._inventory.vms.get(vm.id) is not vm:
             return False
         for one in others:
-            if one.node.id == newer.node and one.machines.get(vm.id):
-                await self.give_up(vm.id)
+            if one.node.id == newer.node and one.vms.get(vm.id):
+                await self.drop_vm(vm.id)
                 return True
         if (
             vm.generation == 0
@@ -251,20 +253,20 @@ class Ownership:
             return True
         return False
 
-    def _acknowledge(self, id: str) -> None:
+    def _acknowledge_takeover(self, id: str) -> None:
         collections, key = self._catalog.collections, takeover_key(self._own, id)
         if collections is not None and (seen := collections.view(TAKEOVERS).get(key)):
-            vm = self._inventory.machines.get(id)
-            if vm is None or not self._takeover(vm):
+            vm = self._inventory.vms.get(id)
+            if vm is None or not self._find_takeover(vm):
                 collections.publish(TAKEOVERS, key, lambda now: None if now == seen else now)
 
-    async def give_up(self, id: str) -> None:
+    async def drop_vm(self, id: str) -> None:
         await self._drop(id)
         # Without a record, their rollbacks leave the VM's volumes alone.
         for task in self._tasks.active(id):
             with contextlib.suppress(NovaCronError), trio.move_on_after(RETRY_SECONDS):
                 await self._tasks.cancel(task.id)
-        if id in self._inventory.machines:
+        if id in self._inventory.vms:
             await self._drop(id)
 
 

@@ -11,15 +11,21 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from novacron.cluster.fence.core import EVERY
-from novacron.cluster.fence.heart import BEATS
-from novacron.cluster.state.errors import StateAwayError
-from novacron.cluster.state.store import AWAITS_START_OVER, STARTED_OVER, Expect, Put, StateStore
-from novacron.orchestration.failover.contract import Hosted
+from novacron.cluster.fence.core import HEARTBEAT_SECONDS
+from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX
+from novacron.cluster.state.errors import StateUnavailableError
+from novacron.cluster.state.store import (
+    AWAITS_START_OVER_PREFIX,
+    STARTED_OVER_KEY,
+    Expect,
+    Put,
+    StateStore,
+)
+from novacron.orchestration.failover.contract import LocalVms
 
 log = logging.getLogger("novacron.failover")
 
-RECLAIMED: Final = "vm/reclaimed/"
+RECLAIMED_PREFIX: Final = "vm/reclaimed/"
 """Followed by a VM's id; names the first node to reclaim it. Never deleted, because the owner
 record is deleted during tasks and the other node may return at any time."""
 HEAD_START_SECONDS: Final = 10.0
@@ -36,7 +42,7 @@ class Reclaim:
         self,
         store: StateStore,
         node: str,
-        hosted: Hosted,
+        hosted: LocalVms,
         owner_prefix: str,
         now: Callable[[], float],
         vm_has_left: Callable[[str], Awaitable[bool]],
@@ -55,30 +61,32 @@ class Reclaim:
         Raises StateError if this node must not send the heartbeat yet.
         """
         # Wait at most one heartbeat interval: the caller also reports frozen VMs.
-        if not self._hosted.ids() or await self._store.get(BEATS + self._node, within=EVERY):
+        if not self._hosted.ids() or await self._store.get(
+            HEARTBEAT_PREFIX + self._node, within=HEARTBEAT_SECONDS
+        ):
             return
         owners = (await self._store.list(self._owner_prefix)).entries
         owned = {entry.key.removeprefix(self._owner_prefix) for entry in owners}
-        unowned = set(self._hosted.marked()) - owned
-        if await self._store.get(STARTED_OVER) is None:
+        unowned = set(self._hosted.marked_ids()) - owned
+        if await self._store.get(STARTED_OVER_KEY) is None:
             if unowned:
                 await self._wait_for_operator()
             return
-        if unowned and not any(map(self._hosted.runs, unowned)):
+        if unowned and not any(map(self._hosted.is_running, unowned)):
             self._give_head_start()
         for id in sorted(set(self._hosted.ids()) - owned):
             # After a blackout no copy runs, and the outdated one may come first.
-            is_own = not await self._vm_has_left(id) and await self._claim(id)
+            is_own = not await self._vm_has_left(id) and await self._claim_vm(id)
             if not is_own and id in unowned:
                 log.warning("another node has reclaimed this VM", extra={"vm": id})
                 await self._hosted.drop(id)
         self._waiting_since = None
 
     async def _wait_for_operator(self) -> None:
-        key = AWAITS_START_OVER + self._node
+        key = AWAITS_START_OVER_PREFIX + self._node
         if await self._store.get(key) is None:
             await self._store.put(key, b"")
-        raise StateAwayError(
+        raise StateUnavailableError(
             "cannot run this node's fail-over VMs",
             why="the current cluster state is not the one that recorded their owners",
             remedy="connect this node to the other voters; if their state is lost: novacron cluster "
@@ -89,13 +97,13 @@ class Reclaim:
         if self._waiting_since is None:
             self._waiting_since = self._now()
         if self._now() - self._waiting_since < HEAD_START_SECONDS:
-            raise StateAwayError(
+            raise StateUnavailableError(
                 "cannot run this node's fail-over VMs yet",
                 why="the cluster has started over, and nodes with running VMs reclaim theirs first",
             )
 
-    async def _claim(self, id: str) -> bool:
-        key, node = RECLAIMED + id, self._node.encode()
+    async def _claim_vm(self, id: str) -> bool:
+        key, node = RECLAIMED_PREFIX + id, self._node.encode()
         if await self._store.commit([Expect(key, None)], [Put(key, node)]) is not None:
             return True
         entry = await self._store.get(key)

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from novacron.cluster.fence.heart import BEATS, FENCED
-from novacron.cluster.fence.owners import NOBODY
+from novacron.cluster.fence.heartbeat import FENCED, HEARTBEAT_PREFIX
+from novacron.cluster.fence.owners import UNOWNED
 from novacron.cluster.members import MEMBERS
 from novacron.cluster.state.store import Delete, Entry, Expect, Put, Revision
 from novacron.component import JsonObject
@@ -28,22 +28,22 @@ from novacron.orchestration.catalog.records import (
     takeover_key,
 )
 from novacron.orchestration.catalog.service import Catalog
-from novacron.orchestration.catalog.settling import settle
-from novacron.orchestration.failover.core import TURN, pause
-from novacron.orchestration.failover.engine import DESCRIPTION, OWNER, TAKEN
+from novacron.orchestration.catalog.volume_sync import sync_with_volumes
+from novacron.orchestration.failover.core import RANK_DELAY_SECONDS, backoff_seconds
+from novacron.orchestration.failover.engine import OWNER_PREFIX, SPEC_PREFIX, TAKEN_PREFIX
 from novacron.orchestration.failover.fence import ClusterFence
-from novacron.orchestration.failover.hosted import Description, HostedMachines
+from novacron.orchestration.failover.hosted import Description, HostedVms
 from novacron.orchestration.failover.ownership import Ownership
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.requests import RecoverVm
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments, check_done
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.layers import Layers
 from novacron.orchestration.vms.locks import locked_volume
+from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.power import Power
 from novacron.record import Record
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Taken, Vm, next_generation
 from novacron.vm.storage.pools import Pools
@@ -51,7 +51,7 @@ from novacron.vm.storage.pools import Pools
 if TYPE_CHECKING:
     from novacron.cluster.collections.service import Collections
 
-GATHER_SECONDS: Final = 0.5
+DEBOUNCE_SECONDS: Final = 0.5
 """Time for this node to apply a membership change."""
 
 
@@ -76,7 +76,7 @@ class _Plan(Record):
     former_nodes: Sequence[str]
     owner: Entry | None
     """The VM's fail-over owner entry."""
-    watched: bool
+    fenced: bool
     """Whether a watchdog has stopped the VM's previous QEMU."""
 
 
@@ -88,9 +88,9 @@ class Recovery:
         pools: Pools,
         tasks: Tasks,
         power: Power,
-        layers: Layers,
+        layers: Overlays,
         fence: ClusterFence,
-        hosted: HostedMachines,
+        hosted: HostedVms,
         ownership: Ownership,
         neighbours: Neighbours,
         replica_store: ReplicaStore,
@@ -109,23 +109,23 @@ class Recovery:
         self._own = neighbours.own
         self.refusals: dict[str, str] = {}
         """By VM id: why this node has not recovered a fail-over VM of a removed node."""
-        self._wanted = trio.Event()
+        self._wakeup = trio.Event()
         tasks.register(RecoverTask, self._recover)
-        tasks.register(ForgetTask, self._forget)
+        tasks.register(ForgetTask, self._forget_vm)
 
     async def submit(self, id: str, request: RecoverVm, caller: str) -> Task:
         """Validate a recovery request and queue its task. A refusal changes nothing."""
-        vm = self._inventory.machines.get(id)
-        if vm is not None and not await self._ownership.successor(id):
-            raise _not_lost(vm.name, self._own.name, "that node is up")
+        vm = self._inventory.vms.get(id)
+        if vm is not None and not await self._ownership.new_owner_name(id):
+            raise _node_is_up_error(vm.name, self._own.name, "that node is up")
         if request.forget:
-            record, _ = await self._read(id)
-            await self._check_gone(id, record, confirmed=request.node_is_off)
+            record, _ = await self._read_record(id)
+            await self._check_nodes_down(id, record, confirmed=request.node_is_off)
             return await self._tasks.enqueue(ForgetTask(id=id), record.name, caller=caller)
         arguments = RecoverTask(id=id, node_is_off=request.node_is_off, start=request.start)
-        plan = await self._plan(arguments)
+        plan = await self._plan_recovery(arguments)
         if vm is not None:
-            await self._ownership.give_up(id)
+            await self._ownership.drop_vm(id)
         return await self._tasks.enqueue(
             arguments, plan.record.name, caller=caller, holds=[id], resumes=True
         )
@@ -135,10 +135,10 @@ class Recovery:
     async def _collections(self) -> Collections:
         return (await self._catalog.service()).collections
 
-    async def _owner(self, id: str) -> Entry | None:
-        return await (await self._catalog.service()).store.get(OWNER + id)
+    async def _read_owner(self, id: str) -> Entry | None:
+        return await (await self._catalog.service()).store.get(OWNER_PREFIX + id)
 
-    async def _read(self, id: str) -> tuple[VmRecord, Revision | None]:
+    async def _read_record(self, id: str) -> tuple[VmRecord, Revision | None]:
         record, revision = await (await self._collections()).read(VMS, id)
         if record is None:
             raise VmNotFoundError(
@@ -148,17 +148,17 @@ class Recovery:
             )
         return record, revision
 
-    async def _plan(self, arguments: RecoverTask) -> _Plan:
+    async def _plan_recovery(self, arguments: RecoverTask) -> _Plan:
         id = arguments.id
-        shared, revision = await self._read(id)
-        record = await self._newest(id, shared)
+        shared, revision = await self._read_record(id)
+        record = await self._newest_record(id, shared)
         record = record.model_copy(
             update={"missing": shared.missing and shared.node == record.node}
         )
         confirmed = arguments.node_is_off or self._catalog.is_removed(record.node)
-        owner = await self._owner(id)
-        watched = self._is_watched(record, owner, confirmed=confirmed)
-        former_nodes = await self._check_gone(
+        owner = await self._read_owner(id)
+        watched = self._is_fenced(record, owner, confirmed=confirmed)
+        former_nodes = await self._check_nodes_down(
             id, record, confirmed=arguments.node_is_off or watched
         )
         if record.obstacle or record.abridged:
@@ -168,22 +168,22 @@ class Recovery:
                 remedy=f"bring {record.node_name} back, or import a backup of the VM",
             )
         if record.replicated:
-            vm, notes = await self._from_replica(id, record)
+            vm, notes = await self._spec_from_replica(id, record)
         else:
-            vm, notes = await settle(self._pools, record.vm())
-            await self._hosted.check_storage(describe(record, vm))
+            vm, notes = await sync_with_volumes(self._pools, record.vm())
+            await self._hosted.check_storage(failover_spec(record, vm))
             if not watched:
                 await self._check_unlocked(vm, record)
         if not arguments.start:
             vm = vm.model_copy(update={"wanted": "stopped"})
         if record.replicated:
-            async with self._replica_store.held(vm) as (fitted, _):
-                await self._hosted.check(fitted, runs=vm.wanted == "running")
+            async with self._replica_store.open_replica(vm) as (fitted, _):
+                await self._hosted.check_admission(fitted, runs=vm.wanted == "running")
         else:
-            await self._hosted.check(vm, runs=vm.wanted == "running")
+            await self._hosted.check_admission(vm, runs=vm.wanted == "running")
         return _Plan(record, revision, vm, notes, former_nodes, owner, watched)
 
-    async def _newest(self, id: str, shared: VmRecord) -> VmRecord:
+    async def _newest_record(self, id: str, shared: VmRecord) -> VmRecord:
         """Return the pool's VM record if it is newer: the VM may have changed without a quorum."""
         pool = shared.spec["pool"]
         if not self._catalog.pool_records.is_shared(pool):
@@ -193,15 +193,15 @@ class Recovery:
             return in_pool[-1]
         return shared
 
-    def _is_watched(self, record: VmRecord, owner: Entry | None, *, confirmed: bool) -> bool:
+    def _is_fenced(self, record: VmRecord, owner: Entry | None, *, confirmed: bool) -> bool:
         """Return whether a watchdog has stopped the VM. Raises VmConflictError during its lease."""
         engine = self._fence.engine
-        if owner is None or engine is None or engine.why_not():
+        if owner is None or engine is None or engine.why_unavailable():
             return False
         node = owner.value.decode()
-        if node == NOBODY or node in engine.lookout.lost():
+        if node == UNOWNED or node in engine.detector.failed_nodes():
             return True
-        if node in engine.lookout.doubtful():
+        if node in engine.detector.unconfirmed_nodes():
             return confirmed
         raise VmConflictError(
             f"cannot recover {record.name} now",
@@ -209,22 +209,22 @@ class Recovery:
             remedy="if its node is up, use `novacron vm migrate`; otherwise wait until the lease expires, 12 seconds after a failure or ten minutes after a clean stop",
         )
 
-    async def _check_gone(self, id: str, record: VmRecord, *, confirmed: bool) -> list[str]:
+    async def _check_nodes_down(self, id: str, record: VmRecord, *, confirmed: bool) -> list[str]:
         """Return the ids of the VM's former nodes. Raises VmConflictError if one may be up."""
-        others = await self._neighbours.look()
+        others = await self._neighbours.query_all()
         up = {one.node.id: one for one in others if one.state != "silent"}
         for one in up.values():
-            if one.state == "answers" and one.machines.get(id):
-                raise _not_lost(record.name, one.node.name, "that node is up")
+            if one.state == "answers" and one.vms.get(id):
+                raise _node_is_up_error(record.name, one.node.name, "that node is up")
         nodes = {record.node: record.node_name}
         if record.destination and record.destination[0] not in up:
             nodes[record.destination[0]] = record.destination[1]
         nodes.pop(self._own.id, None)
         for node, name in nodes.items():
             if node in up and not record.missing:
-                raise _not_lost(record.name, name, "that node is up")
-            if node not in up and (witnesses := _witnesses(node, list(up.values()))):
-                raise _not_lost(record.name, name, f"{witnesses} can still reach that node")
+                raise _node_is_up_error(record.name, name, "that node is up")
+            if node not in up and (witnesses := _peers_that_reach(node, list(up.values()))):
+                raise _node_is_up_error(record.name, name, f"{witnesses} can still reach that node")
             if not (confirmed or node in up or self._catalog.is_removed(node)):
                 raise VmConflictError(
                     f"{record.name} may still be running on {name}",
@@ -241,7 +241,7 @@ class Recovery:
                 remedy="power that host off, then wait until the file server's lease on its locks expires, or clear them there",
             )
 
-    async def _from_replica(self, id: str, record: VmRecord) -> tuple[Vm, list[str]]:
+    async def _spec_from_replica(self, id: str, record: VmRecord) -> tuple[Vm, list[str]]:
         round = next((one for one in self._replica_store.rounds() if one.machine.id == id), None)
         # The holder may have changed without a quorum; otherwise this replica is stale.
         current = round and round.node_name == record.node_name and round.at > record.changed_at
@@ -271,14 +271,14 @@ class Recovery:
 
     async def _recover(self, context: TaskContext, arguments: RecoverTask) -> None:
         notes: list[str] = []
-        if arguments.id not in self._inventory.machines:
+        if arguments.id not in self._inventory.vms:
             context.progress("checking that no other node runs the VM")
-            plan = await self._plan(arguments)
+            plan = await self._plan_recovery(arguments)
             # From the claim on, a cancellation would leave the VM on no node.
             with trio.CancelScope(shield=True):
-                await self._install(plan.record, await self._claim(plan))
+                await self._register_vm(plan.record, await self._claim_vm(plan))
             notes += plan.notes
-        vm = self._inventory.machine(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
         if not vm.replicate_seconds:
             await self._layers.merge_if_needed(vm)
         if vm.wanted == "running" and vm.id not in self._power.guests:
@@ -301,13 +301,13 @@ class Recovery:
         }
         await context.commit(result=result | ({"warning": "; ".join(notes)} if notes else {}))
 
-    async def _claim(self, plan: _Plan) -> Vm:
+    async def _claim_vm(self, plan: _Plan) -> Vm:
         """Record this node as the VM's owner, in the cluster state and in the VM's pool."""
         id, record = plan.vm.id, plan.record
         update: dict[str, object] = {"generation": next_generation(record.generation), "move": None}
         if record.node != self._own.id:
             update["taken"] = Taken(
-                node=record.node, node_name=record.node_name, at=time.time(), locks=not plan.watched
+                node=record.node, node_name=record.node_name, at=time.time(), locks=not plan.fenced
             )
         vm = plan.vm.model_copy(update=update)
         claimed = record.model_copy(
@@ -321,54 +321,57 @@ class Recovery:
             }
         )
         takeover = Takeover(generation=claimed.generation, node_name=self._own.name)
-        expected, changes = await self._end_lease(id, plan.owner, watched=plan.watched)
+        expected, changes = await self._revoke_lease_changes(id, plan.owner, watched=plan.fenced)
         expected.append(VMS.expect(id, plan.revision))
         changes.append(VMS.put(id, claimed.for_shared_state()))
         changes += [TAKEOVERS.put(takeover_key(node, id), takeover) for node in plan.former_nodes]
         if await (await self._collections()).commit(expected, changes) is None:
-            raise _overtaken(vm.name)
+            raise _conflict_error(vm.name)
         if not record.replicated:
             await self._catalog.pool_records.write(id, vm.pool, claimed)
         return vm
 
-    async def _end_lease(
+    async def _revoke_lease_changes(
         self, id: str, owner: Entry | None, *, watched: bool
     ) -> tuple[list[Expect], list[Put | Delete]]:
         """Return the conditions and changes that withdraw a VM from the fail-over engine."""
-        expected = [Expect(OWNER + id, owner.revision if owner else None)]
+        expected = [Expect(OWNER_PREFIX + id, owner.revision if owner else None)]
         if owner is None:
             return expected, []
-        changes: list[Put | Delete] = [Delete(OWNER + id), Delete(DESCRIPTION + id)]
+        changes: list[Put | Delete] = [Delete(OWNER_PREFIX + id), Delete(SPEC_PREFIX + id)]
         node = owner.value.decode()
-        if node not in (NOBODY, self._own.id):
-            changes.append(Put(f"{TAKEN}{node}/{id}", self._own.id.encode()))
+        if node not in (UNOWNED, self._own.id):
+            changes.append(Put(f"{TAKEN_PREFIX}{node}/{id}", self._own.id.encode()))
             if watched and self._fence.engine is not None:
-                fence = await self._fence.engine.lookout.fence(node, sure=True)
-                expected.append(Expect(BEATS + node, fence))
+                fence = await self._fence.engine.detector.fence(node, confirmed=True)
+                expected.append(Expect(HEARTBEAT_PREFIX + node, fence))
             else:
-                changes.append(Put(BEATS + node, FENCED))
+                changes.append(Put(HEARTBEAT_PREFIX + node, FENCED))
         return expected, changes
 
-    async def _install(self, record: VmRecord, vm: Vm) -> None:
+    async def _register_vm(self, record: VmRecord, vm: Vm) -> None:
         if not record.replicated:
-            await self._hosted.install(describe(record, vm), marked=False)
+            await self._hosted.register(failover_spec(record, vm), marked=False)
             return
-        async with self._replica_store.promoted(vm) as (vm, round):
+        async with self._replica_store.promote_replica(vm) as (vm, round):
             taken = vm.taken and vm.taken.model_copy(update={"replica_at": round.at})
             vm = vm.model_copy(update={"taken": taken})
-            await self._hosted.install(Description(machine=vm), marked=False)
+            await self._hosted.register(Description(machine=vm), marked=False)
 
-    async def _forget(self, context: TaskContext, arguments: ForgetTask) -> None:
+    async def _forget_vm(self, context: TaskContext, arguments: ForgetTask) -> None:
         id = arguments.id
-        record, revision = await self._read(id)
-        owner = await self._owner(id)
-        self._is_watched(record, owner, confirmed=True)
-        await self._check_gone(id, record, confirmed=True)
+        record, revision = await self._read_record(id)
+        owner = await self._read_owner(id)
+        self._is_fenced(record, owner, confirmed=True)
+        await self._check_nodes_down(id, record, confirmed=True)
         # The VM's node is not notified: if it returns, the VM reappears.
-        expected = [VMS.expect(id, revision), Expect(OWNER + id, owner.revision if owner else None)]
-        changes = [VMS.delete(id), Delete(OWNER + id), Delete(DESCRIPTION + id)]
+        expected = [
+            VMS.expect(id, revision),
+            Expect(OWNER_PREFIX + id, owner.revision if owner else None),
+        ]
+        changes = [VMS.delete(id), Delete(OWNER_PREFIX + id), Delete(SPEC_PREFIX + id)]
         if await (await self._collections()).commit(expected, changes) is None:
-            raise _overtaken(record.name)
+            raise _conflict_error(record.name)
         await context.commit(result={"id": id, "name": record.name})
 
     # --- Removed nodes -----------------------------------------------------------------------------
@@ -383,8 +386,8 @@ class Recovery:
         for id, record in records.items():
             if collections is not None and record.obstacle and not record.pool_ids:
                 collections.publish(VMS, id, lambda now: None if now and now.node == node else now)
-        self._wanted.set()
-        return sorted(starmap(_fate, records.items()), key=lambda vm: vm["name"].lower())
+        self._wakeup.set()
+        return sorted(starmap(_removal_outcome, records.items()), key=lambda vm: vm["name"].lower())
 
     async def run(self) -> None:
         """Recover the fail-over VMs of removed nodes that the fail-over engine skips.
@@ -398,66 +401,70 @@ class Recovery:
         try:
             rounds = 0
             while True:
-                self._wanted = trio.Event()
-                due = [id for id, record in self._catalog.view().items() if self._is_due(record)]
+                self._wakeup = trio.Event()
+                due = [
+                    id
+                    for id, record in self._catalog.view().items()
+                    if self._needs_recovery(record)
+                ]
                 self.refusals = {id: why for id, why in self.refusals.items() if id in due}
                 rounds = rounds + 1 if due else 0
                 await self._recover_all(due)
-                with trio.move_on_after(pause(rounds) or float("inf")):
-                    await self._wanted.wait()
+                with trio.move_on_after(backoff_seconds(rounds) or float("inf")):
+                    await self._wakeup.wait()
                     rounds = 0
-                    await trio.sleep(GATHER_SECONDS)
+                    await trio.sleep(DEBOUNCE_SECONDS)
         finally:
             collections.unsubscribe(self._record_changed)
             collections.unsubscribe(self._member_changed)
 
     def _member_changed(self, node: str) -> None:
-        self._wanted.set()
+        self._wakeup.set()
 
-    def _is_due(self, record: VmRecord) -> bool:
+    def _needs_recovery(self, record: VmRecord) -> bool:
         return record.fails_over and not record.obstacle and self._catalog.is_removed(record.node)
 
     def _record_changed(self, id: str) -> None:
-        if (record := self._catalog.view().get(id)) and self._is_due(record):
-            self._wanted.set()
+        if (record := self._catalog.view().get(id)) and self._needs_recovery(record):
+            self._wakeup.set()
 
     async def _recover_all(self, ids: Sequence[str]) -> None:
         ranks: dict[str, int | str] = {}
         described = {}
         for id in ids:
             try:
-                record, _ = await self._read(id)
+                record, _ = await self._read_record(id)
                 stopped_replica = record.replicated and record.spec["wanted"] != "running"
-                if not self._is_due(record) or id in self._inventory.machines:
+                if not self._needs_recovery(record) or id in self._inventory.vms:
                     continue
-                if not stopped_replica and await self._owner(id):
+                if not stopped_replica and await self._read_owner(id):
                     continue
-                plan = await self._plan(RecoverTask(id=id))
+                plan = await self._plan_recovery(RecoverTask(id=id))
             except NovaCronError as exc:
                 ranks[id] = str(exc)
                 continue
             if record.replicated:
                 ranks[id] = 0
             else:
-                described[id] = describe(plan.record, plan.vm).encode()
+                described[id] = failover_spec(plan.record, plan.vm).encode()
         if described:
-            ranks |= await self._hosted.ranks(described, ())
+            ranks |= await self._hosted.rank_vms(described, ())
         began = trio.current_time()
         self.refusals |= {id: why for id, why in ranks.items() if isinstance(why, str)}
         for rank, id in sorted((rank, id) for id, rank in ranks.items() if isinstance(rank, int)):
-            await trio.sleep_until(began + rank * TURN)
-            if (known := self._catalog.view().get(id)) is None or not self._is_due(known):
+            await trio.sleep_until(began + rank * RANK_DELAY_SECONDS)
+            if (known := self._catalog.view().get(id)) is None or not self._needs_recovery(known):
                 continue
             try:
                 task = await self._tasks.enqueue(
                     RecoverTask(id=id), known.name, holds=[id], resumes=True
                 )
-                check_done(await self._tasks.ended(task.id))
+                check_done(await self._tasks.wait_ended(task.id))
             except NovaCronError as exc:
                 self.refusals[id] = str(exc)
 
 
-def describe(record: VmRecord, vm: Vm) -> Description:
+def failover_spec(record: VmRecord, vm: Vm) -> Description:
     return Description(
         machine=vm,
         images=record.boot_images(),
@@ -467,16 +474,16 @@ def describe(record: VmRecord, vm: Vm) -> Description:
     )
 
 
-def _fate(id: str, record: VmRecord) -> JsonObject:
+def _removal_outcome(id: str, record: VmRecord) -> JsonObject:
     fate = "lost" if record.obstacle else "restarts" if record.fails_over else "recoverable"
     return {"id": id, "name": record.name, "fate": fate, "why": record.obstacle}
 
 
-def _witnesses(node: str, up: Sequence[Neighbour]) -> str:
+def _peers_that_reach(node: str, up: Sequence[Neighbour]) -> str:
     return ", ".join(one.node.name for one in up if one.host is not None and node in one.host.sees)
 
 
-def _not_lost(name: str, node_name: str, why: str) -> VmConflictError:
+def _node_is_up_error(name: str, node_name: str, why: str) -> VmConflictError:
     return VmConflictError(
         f"cannot recover {name} from {node_name}",
         why=why,
@@ -484,7 +491,7 @@ def _not_lost(name: str, node_name: str, why: str) -> VmConflictError:
     )
 
 
-def _overtaken(name: str) -> VmConflictError:
+def _conflict_error(name: str) -> VmConflictError:
     return VmConflictError(
         f"cannot recover {name}",
         why="another node has taken over or changed the VM in the meantime",

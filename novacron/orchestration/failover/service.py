@@ -8,31 +8,31 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.component import JsonObject
-from novacron.environment.machine import Machine as Host
-from novacron.environment.probes.system import virtualisation
+from novacron.environment.host_files import HostFiles as Host
+from novacron.environment.probes.system import probe_virtualisation
 from novacron.orchestration.catalog.service import Catalog
 from novacron.orchestration.containment import keep_running
-from novacron.orchestration.events import Events
 from novacron.orchestration.failover.engine import Failover
 from novacron.orchestration.failover.fence import QUORUM_WAIT_SECONDS, ClusterFence
 from novacron.orchestration.failover.forecast import Forecast
-from novacron.orchestration.failover.hosted import POWER, HostedMachines
+from novacron.orchestration.failover.hosted import POWER_TASKS, HostedVms
 from novacron.orchestration.failover.ownership import Ownership
 from novacron.orchestration.failover.recovery import Recovery
 from novacron.orchestration.failover.stranded import StrandedVms
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.pools.proofs import SharingProofs
 from novacron.orchestration.replication.service import Replication
-from novacron.orchestration.tasks.queue import Task
+from novacron.orchestration.vms.failover_checks import fencing_gaps
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import check_here
-from novacron.orchestration.vms.survival import unfenced
+from novacron.orchestration.vms.power import check_not_handed_over
+from novacron.tasks.events import Events
+from novacron.tasks.queue import Task
 
 if TYPE_CHECKING:
     from novacron.cluster.state.component import State
     from novacron.cluster.state.service import Service
 
-KEEPERS: Final = 3
+MIN_VOTERS: Final = 3
 
 
 class FailoverService:
@@ -43,7 +43,7 @@ class FailoverService:
         events: Events,
         inventory: Inventory,
         fence: ClusterFence,
-        hosted: HostedMachines,
+        hosted: HostedVms,
         neighbours: Neighbours,
         replication: Replication,
         proofs: SharingProofs,
@@ -53,14 +53,14 @@ class FailoverService:
         forecast: Forecast,
         stranded: StrandedVms,
         state: State | None,
-        company: Callable[[], Awaitable[None]],
+        wait_for_peer: Callable[[], Awaitable[None]],
     ) -> None:
         self._events = events
         self._inventory = inventory
         self._fence = fence
         self._neighbours = neighbours
         self._state = state
-        self._company = company
+        self._wait_for_peer = wait_for_peer
         self._hosted = hosted
         self._replication = replication
         self._proofs = proofs
@@ -78,7 +78,7 @@ class FailoverService:
         self._ownership.open()
         self._fence.ownership = self._ownership
         self.forecast.serve()
-        self._hypervisor = (await trio.to_thread.run_sync(virtualisation, Host()))["kind"]
+        self._hypervisor = (await trio.to_thread.run_sync(probe_virtualisation, Host()))["kind"]
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
@@ -91,10 +91,10 @@ class FailoverService:
     async def _run_engine(self) -> None:
         if self._state is None:
             return
-        if not self._hosted.marked():
-            await self._company()
+        if not self._hosted.marked_ids():
+            await self._wait_for_peer()
         service = await self._state.service()
-        if self._hosted.marked():
+        if self._hosted.marked_ids():
             # An empty local state file would wrongly imply that no other node runs these VMs.
             await service.in_cluster.wait()
         node = self._neighbours.own.id
@@ -102,7 +102,7 @@ class FailoverService:
             service.store,
             node,
             self._hosted,
-            lambda: why_not(service),
+            lambda: why_no_failover(service),
             removed=lambda: service.network.members.removed,
             vm_has_left=self._ownership.has_left,
         )
@@ -115,7 +115,7 @@ class FailoverService:
             while True:
                 position = self._events.number - 1
                 await self._events.read(position, 60.0, "vm")
-                engine.changed(self._events.subjects_since(position, "vm"))
+                engine.notify_changed(self._events.subjects_since(position, "vm"))
 
     async def leave(self) -> None:
         """Suspend fail-over of this node's VMs for a planned shutdown."""
@@ -130,47 +130,45 @@ class FailoverService:
         Another node would otherwise start the VM from a half-applied change.
         """
         for id in task.holds:
-            if (vm := self._inventory.machines.get(id)) and task.kind != "vm.settle":
+            if (vm := self._inventory.vms.get(id)) and task.kind != "vm.settle":
                 # If the task was queued behind a migration, the destination may own the VM now.
-                check_here(vm)
-            await self._replication.give_way(id)
-            if id in self._hosted.marked():
+                check_not_handed_over(vm)
+            await self._replication.pause_for_task(id)
+            if id in self._hosted.marked_ids():
                 with trio.move_on_after(QUORUM_WAIT_SECONDS):
                     await self._fence.wait_settled(id)
-                if task.kind not in POWER:
+                if task.kind not in POWER_TASKS:
                     self._fence.deadline(id, task.subject)
                     assert self._fence.engine is not None
-                    await self._fence.engine.let_go(id, task.subject)
+                    await self._fence.engine.release_vm(id, task.subject)
 
-    def limits(self) -> JsonObject:
+    def fencing_limits(self) -> JsonObject:
         """Return the failures that fencing on this host misses, if any local VM relies on it."""
-        if all(one.on_node_loss == "wait" for one in self._inventory.machines.values()):
+        if all(one.on_node_loss == "wait" for one in self._inventory.vms.values()):
             return {}
-        return {"not_fenced_against": unfenced(self._hypervisor)}
+        return {"not_fenced_against": fencing_gaps(self._hypervisor)}
 
-    def doubtful(self) -> Collection[str]:
+    def suspect_nodes(self) -> Collection[str]:
         """Return the ids of silent nodes that an operator must confirm off: too many are silent."""
-        return () if self._fence.engine is None else self._fence.engine.lookout.doubtful()
+        return () if self._fence.engine is None else self._fence.engine.detector.unconfirmed_nodes()
 
-    async def give_up(self, node: str) -> None:
+    async def declare_lost(self, node: str) -> None:
         """Fence a *node* that an operator declares permanently lost, so that its VMs fail over.
 
         Raises StateError without a quorum.
         """
-        if self._fence.engine is not None and not self._fence.engine.why_not():
-            await self._fence.engine.lookout.fence(node, sure=True)
+        if self._fence.engine is not None and not self._fence.engine.why_unavailable():
+            await self._fence.engine.detector.fence(node, confirmed=True)
 
 
-def why_not(service: Service) -> str:
+def why_no_failover(service: Service) -> str:
     """Return why the cluster state cannot tolerate a node loss, or an empty string if it can."""
-    if service.outside:
+    if service.external:
         return ""
-    if service.mode.chosen:
-        return service.mode.why_gossip
-    keepers = service.keepers.current
+    if service.mode.forced:
+        return service.mode.gossip_reason
+    keepers = service.voter_list.current
     count = len(keepers.nodes) if keepers is not None else 0
-    if keepers is not None and keepers.engine == "etcd" and count >= KEEPERS:
+    if keepers is not None and keepers.engine == "etcd" and count >= MIN_VOTERS:
         return ""
-    return (
-        f"at least {KEEPERS} voters are needed to tolerate a node loss, but the cluster has {count}"
-    )
+    return f"at least {MIN_VOTERS} voters are needed to tolerate a node loss, but the cluster has {count}"

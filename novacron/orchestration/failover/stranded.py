@@ -15,15 +15,20 @@ from novacron.orchestration.catalog.service import Catalog
 from novacron.orchestration.failover.fence import ClusterFence
 from novacron.orchestration.failover.forecast import Forecast, Outcome
 from novacron.orchestration.failover.hosted import STOPPED_REPLICA
-from novacron.orchestration.hosts.neighbours import PATIENCE, Neighbour, Neighbours, is_meant
+from novacron.orchestration.hosts.neighbours import (
+    QUERY_TIMEOUT_SECONDS,
+    Neighbour,
+    Neighbours,
+    matches_vm,
+)
 from novacron.orchestration.peers import Peers
-from novacron.orchestration.references import find
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.views import details, summary
+from novacron.tasks.references import find
 from novacron.vm.errors import VmError, VmInvalidError, VmUnresponsiveError
 
-LEASE_RUNS: Final = (
+AWAITING_LEASE: Final = (
     "the VM fails over 12 seconds after its node fails, or ten minutes after a clean stop"
 )
 
@@ -47,12 +52,12 @@ class StrandedVms:
         self._peers = peers
         self._forecast = forecast
 
-    def _records(
+    def _stranded_records(
         self, neighbours: Sequence[Neighbour], *, by_session: bool = False
     ) -> dict[str, VmRecord]:
         # A node that is merely slow still has a session.
         up = (
-            {self._neighbours.own.id, *self._peers.sees()}
+            {self._neighbours.own.id, *self._peers.round_trips()}
             if by_session
             else {self._neighbours.own.id}
         )
@@ -61,14 +66,14 @@ class StrandedVms:
             id: record
             for id, record in self._catalog.view().items()
             if (record.node not in up or record.missing)
-            and id not in self._inventory.machines
+            and id not in self._inventory.vms
             # These were lost with their node.
             and not (
                 record.obstacle and not record.pool_ids and self._catalog.is_removed(record.node)
             )
         }
         for one in neighbours if found else ():
-            for vm in one.machines if one.state == "answers" else ():
+            for vm in one.vms if one.state == "answers" else ():
                 found.pop(vm["id"], None)
         return found
 
@@ -84,17 +89,17 @@ class StrandedVms:
             return {
                 id: record
                 for id, record in records.items()
-                if is_meant(reference, {"id": id, "name": record.name})
-                and _is_node(node, record.node, record.node_name)
+                if matches_vm(reference, {"id": id, "name": record.name})
+                and _matches_node(node, record.node, record.node_name)
             }
 
-        seen = self._peers.sees()
-        in_touch = [one for one in self._neighbours.known() if one.node.id in seen]
-        if not matching(self._records(in_touch) if live_first else self._catalog.view()):
+        seen = self._peers.round_trips()
+        in_touch = [one for one in self._neighbours.cached() if one.node.id in seen]
+        if not matching(self._stranded_records(in_touch) if live_first else self._catalog.view()):
             return None
-        neighbours = await self._neighbours.look()
-        found = matching(self._records(neighbours, by_session=live_first))
-        if live_first and self._is_live(reference, node, neighbours):
+        neighbours = await self._neighbours.query_all()
+        found = matching(self._stranded_records(neighbours, by_session=live_first))
+        if live_first and self._matches_live_vm(reference, node, neighbours):
             return None
         if len(found) > 1:
             places = sorted(f"{one.name}@{one.node_name}" for one in found.values())
@@ -105,22 +110,22 @@ class StrandedVms:
             )
         return next(iter(found), None)
 
-    def _is_live(self, reference: str, node: str, neighbours: Sequence[Neighbour]) -> bool:
+    def _matches_live_vm(self, reference: str, node: str, neighbours: Sequence[Neighbour]) -> bool:
         """Return whether *reference* matches a VM on a reachable node.
 
         This applies with *node* too: a reinstalled host has the name of the lost node.
         """
         own = self._neighbours.own
-        if _is_node(node, own.id, own.name) and self._inventory.matching(reference):
+        if _matches_node(node, own.id, own.name) and self._inventory.matching(reference):
             return True
         return any(
-            is_meant(reference, vm)
+            matches_vm(reference, vm)
             for one in neighbours
-            if one.state == "answers" and _is_node(node, one.node.id, one.node.name)
-            for vm in one.machines
+            if one.state == "answers" and _matches_node(node, one.node.id, one.node.name)
+            for vm in one.vms
         )
 
-    async def identify(self, reference: str) -> str:
+    async def resolve_id(self, reference: str) -> str:
         """Resolve a reference to a VM's id, preferring a stranded VM. Raises VmError."""
         if "@" in reference:
             name, _, node = reference.rpartition("@")
@@ -129,11 +134,11 @@ class StrandedVms:
         elif id := await self.find(reference, live_first=False):
             return id
         names = {id: record.name for id, record in self._catalog.view().items()}
-        names |= {id: vm.name for id, vm in self._inventory.machines.items()}
+        names |= {id: vm.name for id, vm in self._inventory.vms.items()}
         ids = {id: id for id in names}
         return find(reference, ids, names.__getitem__, "VM", "novacron vm list")
 
-    def refusal(self, id: str) -> VmError:
+    def unavailable_error(self, id: str) -> VmError:
         """Return the error for an operation that needs a stranded VM's node."""
         record = self._catalog.view()[id]
         return VmUnresponsiveError(
@@ -143,19 +148,19 @@ class StrandedVms:
 
     async def list(self, neighbours: Sequence[Neighbour]) -> list[JsonObject]:
         """Return summaries of the stranded VMs, in the format of ``vm list``."""
-        records = self._records(neighbours)
+        records = self._stranded_records(neighbours)
         listed = {}
         for id, record in records.items():
             with suppress(VmError):
                 listed[id] = self._summary(record)
         protected = [id for id in listed if records[id].fails_over]
-        owners = await self._owners() if protected else None
-        waits = {id: self._why_not_taken(id, records[id], owners) for id in protected}
+        owners = await self._read_owners() if protected else None
+        waits = {id: self._why_no_takeover(id, records[id], owners) for id in protected}
         outcomes: Mapping[str, Outcome] = {}
         if free := [id for id, why in waits.items() if not why and not records[id].obstacle]:
             nodes: Collection[str] = {records[id].node for id in free}
-            survivors = await self._forecast.survivors(neighbours, nodes)
-            outcomes = await self._forecast.place([listed[id] for id in free], survivors)
+            survivors = await self._forecast.query_survivors(neighbours, nodes)
+            outcomes = await self._forecast.place_vms([listed[id] for id in free], survivors)
         for id, vm in listed.items():
             record, outcome = records[id], outcomes.get(id, Outcome())
             if record.obstacle:
@@ -166,8 +171,8 @@ class StrandedVms:
                 waiting = f"the VM cannot fail over: {outcome.why}"
                 if outcome.why == STOPPED_REPLICA:
                     waiting = f"{outcome.why}; {self._remedy(record)}"
-            elif waits.get(id) == LEASE_RUNS:
-                waiting = LEASE_RUNS
+            elif waits.get(id) == AWAITING_LEASE:
+                waiting = AWAITING_LEASE
             else:
                 waiting = f"{waits.get(id, 'fail-over is not enabled')}; {self._remedy(record)}"
             vm["why"] = f"{record.node_name} {self._node_state(record)}; {waiting}"
@@ -177,9 +182,9 @@ class StrandedVms:
     async def view(self, id: str) -> JsonObject | None:
         """Return a stranded VM's details as ``vm show`` does, or None if it is not stranded."""
         record = self._catalog.view().get(id)
-        if record is None or id in self._inventory.machines:
+        if record is None or id in self._inventory.vms:
             return None
-        for listed in await self.list(self._neighbours.known()):
+        for listed in await self.list(self._neighbours.cached()):
             if listed["id"] == id:
                 rest = {"console_log": "", "possible_loss_seconds": None}
                 return listed | details(record.vm(), None, {}, "") | rest
@@ -198,18 +203,18 @@ class StrandedVms:
             "replica": replica,
         }
 
-    async def _owners(self) -> dict[str, str] | None:
+    async def _read_owners(self) -> dict[str, str] | None:
         """Return the owner of each fail-over VM, or None without a quorum."""
         engine = self._fence.engine
-        if engine is not None and engine.holds():
-            with trio.move_on_after(2 * PATIENCE), suppress(StateError):
+        if engine is not None and engine.has_lease():
+            with trio.move_on_after(2 * QUERY_TIMEOUT_SECONDS), suppress(StateError):
                 return await engine.current_owners()
         return None
 
-    def _why_not_taken(self, id: str, record: VmRecord, owners: Mapping[str, str] | None) -> str:
+    def _why_no_takeover(self, id: str, record: VmRecord, owners: Mapping[str, str] | None) -> str:
         """Return why no node is trying to take a fail-over VM over, or an empty string."""
         engine = self._fence.engine
-        if engine is not None and (why := engine.why_not()):
+        if engine is not None and (why := engine.why_unavailable()):
             return f"fail-over is off: {why}"
         if engine is None or owners is None:
             return "the VM cannot fail over without a quorum"
@@ -218,10 +223,10 @@ class StrandedVms:
             return ""
         if owner is None:
             return "the VM's fail-over was suspended, e.g. for a task"
-        if owner in engine.lookout.doubtful():
+        if owner in engine.detector.unconfirmed_nodes():
             return "fail-over is suspended because too many nodes became unreachable at once"
-        if owner and owner not in engine.lookout.lost():
-            return LEASE_RUNS
+        if owner and owner not in engine.detector.failed_nodes():
+            return AWAITING_LEASE
         return ""
 
     def _remedy(self, record: VmRecord) -> str:
@@ -241,6 +246,6 @@ class StrandedVms:
         return "has no record of the VM" if record.missing else "is unreachable"
 
 
-def _is_node(reference: str, id: str, name: str) -> bool:
+def _matches_node(reference: str, id: str, name: str) -> bool:
     """Return whether *reference* is a node's name or id prefix; an empty one matches any."""
     return reference.lower() == name.lower() or id.startswith(reference)

@@ -34,12 +34,12 @@ from novacron.orchestration.hosts.calls import (
     ForwardedRequest,
     ForwardedResponse,
 )
-from novacron.orchestration.hosts.missing import MissingNode, missing_after, timed_out
-from novacron.orchestration.hosts.neighbours import PATIENCE, Neighbours
+from novacron.orchestration.hosts.missing import MissingNode, missing_from_error, timed_out
+from novacron.orchestration.hosts.neighbours import QUERY_TIMEOUT_SECONDS, Neighbours
 from novacron.orchestration.peer_calls import Empty, PeerCall
-from novacron.orchestration.peers import KINDS, Node, Peers, UnknownRequestError
-from novacron.orchestration.references import ID_LENGTH
+from novacron.orchestration.peers import ERRORS_BY_CODE, Node, Peers, UnknownRequestError
 from novacron.security import Principal
+from novacron.tasks.references import ID_LENGTH
 from novacron.units import MIB
 from novacron.vm.errors import VmError, VmUnavailableError, VmUnresponsiveError
 
@@ -47,19 +47,19 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
     from novacron.orchestration.hosts.names import NameRegistry
-    from novacron.orchestration.tasks.queue import Tasks
-    from novacron.orchestration.vms.service import Machines
+    from novacron.orchestration.vms.service import VmService
     from novacron.orchestration.vms.trash.service import Trash
+    from novacron.tasks.queue import Tasks
 
-ANSWER_WITHIN: Final = 28.0
+TIMEOUT_SECONDS: Final = 28.0
 """Shorter than ``api.request_timeout``, so that the caller learns which node timed out."""
-AT_ONCE: Final = 32
+MAX_CALLS: Final = 32
 """Concurrent calls per node: half a session's limit, leaving room for migrations and others."""
-HELD_AT_ONCE: Final = 24
+MAX_LONG_POLLS: Final = 24
 """Above this many calls to a node, long polls become short ones, leaving room for e.g. a cancel."""
 POLL_INTERVAL_SECONDS: Final = 0.5
-WINDOW: Final = 4 * MIB
-_TASKS: Final = 4096
+WINDOW_BYTES: Final = 4 * MIB
+_MAX_CACHED_TASKS: Final = 4096
 
 _BY_STATUS: Final[dict[int, type[NovaCronError]]] = {
     403: DeniedError,
@@ -82,7 +82,7 @@ class Forwarder:
         peers: Peers,
         neighbours: Neighbours,
         names: NameRegistry,
-        machines: Machines,
+        vms: VmService,
         tasks: Tasks,
         trash: Trash,
     ) -> None:
@@ -90,12 +90,14 @@ class Forwarder:
         self._trash = trash
         self._peers = peers
         self._neighbours = neighbours
-        self._machines = machines
+        self._vms = vms
         self._own_tasks = tasks
         self._tasks: OrderedDict[str, Node] = OrderedDict()
-        self._turns: dict[str, trio.CapacityLimiter] = {}
+        self._limiters: dict[str, trio.CapacityLimiter] = {}
 
-    async def owner(self, request: BaseModel, principal: Principal, node: str = "") -> Node | None:
+    async def find_owner(
+        self, request: BaseModel, principal: Principal, node: str = ""
+    ) -> Node | None:
         """Return the node that should handle *request*, or None for this node (the default).
 
         *node* is the caller's explicit choice. Raises VmError if it is unknown or the VM is
@@ -106,9 +108,9 @@ class Forwarder:
             return None if found.id == self._neighbours.own.id else found
         if vm := getattr(request, "vm", None):
             await self._names.check_unambiguous(vm)
-            if self._machines.has(vm) or not self._peers.all():
+            if self._vms.has(vm) or not self._peers.all():
                 return None
-            neighbour = await self._neighbours.owner(vm, self._names.still_has_name)
+            neighbour = await self._neighbours.find_owner(vm, self._names.still_has_name)
             return neighbour.node if neighbour else None
         if task := getattr(request, "task", None):
             return await self.owner_of_task(task, principal)
@@ -119,19 +121,19 @@ class Forwarder:
     async def _owner_of_trash_entry(self, reference: str, principal: Principal) -> Node | None:
         if self._trash.has(reference) or not self._peers.all():
             return None
-        for node, answer in await self.ask_each("trash.list", Empty(), principal):
+        for node, answer in await self.broadcast("trash.list", Empty(), principal):
             if any(entry["id"].startswith(reference.lower()) for entry in answer["entries"]):
                 return node
         return None
 
-    async def ask(
+    async def forward(
         self,
         node: Node,
         operation: str,
         request: BaseModel,
         principal: Principal,
         *,
-        lasts: float = 0.0,
+        extra_seconds: float = 0.0,
     ) -> JsonObject:
         """Forward an API *operation* to *node*, adding *extra_seconds* to the timeout.
 
@@ -139,20 +141,23 @@ class Forwarder:
           PeerUnansweredError: No response; the operation may have been carried out.
           NovaCronError: The operation's own error.
         """
-        limiter = self._turns.setdefault(node.id, trio.CapacityLimiter(AT_ONCE))
-        if limiter.borrowed_tokens >= HELD_AT_ONCE and (wait := getattr(request, "wait", 0)):
+        limiter = self._limiters.setdefault(node.id, trio.CapacityLimiter(MAX_CALLS))
+        if limiter.borrowed_tokens >= MAX_LONG_POLLS and (wait := getattr(request, "wait", 0)):
             await trio.sleep(min(wait, POLL_INTERVAL_SECONDS))
             request = request.model_copy(update={"wait": 0.0})
         async with limiter:
-            answer: JsonObject = await self._ask(
-                node, CALL, _call(operation, request, principal), ANSWER_WITHIN + lasts
+            answer: JsonObject = await self._call_peer(
+                node,
+                CALL,
+                _build_request(operation, request, principal),
+                TIMEOUT_SECONDS + extra_seconds,
             )
         for task in (answer.get("task"), *(answer.get("tasks") or ())):
             if isinstance(task, dict) and "id" in task:
-                self._remember(task["id"], node)
+                self._cache_task_owner(task["id"], node)
         return answer
 
-    async def ask_each(
+    async def broadcast(
         self, operation: str, request: BaseModel, principal: Principal
     ) -> list[tuple[Node, JsonObject]]:
         """Call *operation* on all other nodes; return the responses that arrive within a second."""
@@ -167,7 +172,9 @@ class Forwarder:
         missing: list[MissingNode] = []
 
         async def ask(node: Node) -> None:
-            answer = await self.try_ask(node, operation, request, principal, PATIENCE)
+            answer = await self.try_forward(
+                node, operation, request, principal, QUERY_TIMEOUT_SECONDS
+            )
             if isinstance(answer, MissingNode):
                 missing.append(answer)
             else:
@@ -178,7 +185,7 @@ class Forwarder:
                 nursery.start_soon(ask, node)
         return found, sorted(missing, key=lambda one: one.node.name)
 
-    async def try_ask(
+    async def try_forward(
         self,
         node: Node,
         operation: str,
@@ -191,19 +198,21 @@ class Forwarder:
             return MissingNode(node, "unreachable", why)
         with trio.move_on_after(timeout_seconds):
             try:
-                return await self.ask(node, operation, request, principal)
+                return await self.forward(node, operation, request, principal)
             except NovaCronError as exc:
-                return missing_after(node, exc)
+                return missing_from_error(node, exc)
         return timed_out(node, timeout_seconds)
 
     async def open(
         self, node: Node, stream: str, request: BaseModel, principal: Principal
     ) -> ByteStream:
         """Open an API *stream* on *node*. Raises the same errors as :meth:`forward`."""
-        said = await self._ask(node, STREAM, _call(stream, request, principal), ANSWER_WITHIN)
-        return await self._peers.open_stream(node.id, str(said["service"]), WINDOW)
+        response = await self._call_peer(
+            node, STREAM, _build_request(stream, request, principal), TIMEOUT_SECONDS
+        )
+        return await self._peers.open_stream(node.id, str(response["service"]), WINDOW_BYTES)
 
-    async def _ask(
+    async def _call_peer(
         self,
         node: Node,
         call: PeerCall[ForwardedRequest, ForwardedResponse],
@@ -227,15 +236,15 @@ class Forwarder:
                 remedy="check whether the operation took effect; `novacron nodes` shows which peers reach that node",
             ) from exc
         if response.problem is not None:
-            raise error_of(response.problem)
+            raise error_from_problem(response.problem)
         return response.answer or {}
 
     # --- Tasks -----------------------------------------------------------------------------------
 
-    def _remember(self, task: str, node: Node) -> None:
+    def _cache_task_owner(self, task: str, node: Node) -> None:
         self._tasks[task] = node
         self._tasks.move_to_end(task)
-        while len(self._tasks) > _TASKS:
+        while len(self._tasks) > _MAX_CACHED_TASKS:
             self._tasks.popitem(last=False)
 
     async def owner_of_task(self, reference: str, principal: Principal) -> Node | None:
@@ -252,7 +261,7 @@ class Forwarder:
 
         found, missing = await self.gather("task.read", WatchTask(task=reference), principal)
         for node, task in found:
-            self._remember(task["id"], node)
+            self._cache_task_owner(task["id"], node)
         silent = [one.node.name for one in missing if not one.refused]
         # A client must retry rather than conclude that its task is gone. A short id may be a typo.
         if silent and not found and len(reference) == ID_LENGTH:
@@ -264,7 +273,7 @@ class Forwarder:
         return found[0][0] if found else None
 
 
-def _call(name: str, request: BaseModel, principal: Principal) -> ForwardedRequest:
+def _build_request(name: str, request: BaseModel, principal: Principal) -> ForwardedRequest:
     return ForwardedRequest(
         name=name,
         # The target fills in omitted fields: its release may have different defaults.
@@ -279,18 +288,21 @@ def _call(name: str, request: BaseModel, principal: Principal) -> ForwardedReque
     )
 
 
-def error_of(told: Mapping[str, Any]) -> NovaCronError:
+def error_from_problem(problem: Mapping[str, Any]) -> NovaCronError:
     """Convert another node's error response to a local exception."""
-    code = str(told["code"])
-    known = code in KINDS and told["status"] in _BY_STATUS
-    kind = KINDS[code] if known else _kind(int(told["status"]), code)
+    code = str(problem["code"])
+    known = code in ERRORS_BY_CODE and problem["status"] in _BY_STATUS
+    kind = ERRORS_BY_CODE[code] if known else _error_class(int(problem["status"]), code)
     return kind(
-        str(told["what"]), why=str(told["why"]), remedy=str(told["remedy"]), key=str(told["key"])
+        str(problem["what"]),
+        why=str(problem["why"]),
+        remedy=str(problem["remedy"]),
+        key=str(problem["key"]),
     )
 
 
 @lru_cache(maxsize=64)
-def _kind(status: int, code: str) -> type[NovaCronError]:
+def _error_class(status: int, code: str) -> type[NovaCronError]:
     """Return an exception class for an HTTP *status* and a peer's error *code*."""
     base = _BY_STATUS.get(status, RemoteProtocolError)
     return type(base.__name__, (VmError, base), {"code": code})

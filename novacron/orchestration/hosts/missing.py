@@ -34,7 +34,7 @@ def timed_out(node: Node, timeout_seconds: float) -> MissingNode:
     return MissingNode(node, "unreachable", f"no response within {timeout_seconds:g} s")
 
 
-def missing_after(node: Node, error: NovaCronError) -> MissingNode:
+def missing_from_error(node: Node, error: NovaCronError) -> MissingNode:
     """Describe a *node* as missing from a response because the call raised *error*."""
     if error.code == _UNKNOWN_OPERATION:
         return MissingNode(

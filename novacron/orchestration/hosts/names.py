@@ -20,10 +20,10 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.references import ambiguous_name
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.names import Names
 from novacron.record import Record
+from novacron.tasks.references import ambiguous_name
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.spec import Vm
 
@@ -85,51 +85,55 @@ class NameRegistry:
     # --- Reserving -------------------------------------------------------------------------------
 
     async def check(self, name: str, vm_id: str) -> None:
-        for claim in await self._claims(name, self._known(name)) if self._suspects(name) else ():
+        for claim in (
+            await self._query_claims(name, self._cached_entry(name))
+            if self._possible_holders(name)
+            else ()
+        ):
             if claim.state != "reserving":
-                raise _taken(name, claim)
+                raise _name_taken_error(name, claim)
 
     async def reserve(self, name: str, vm_id: str) -> None:
         if self._has_quorum():
             try:
-                if await self._commit(name, vm_id):
+                if await self._commit_name(name, vm_id):
                     return
             except VmConflictError:
                 raise
             except NovaCronError as exc:
                 log.warning("checking the VM name without a quorum: %s", exc, extra={"vm": name})
-        await self._agree(name, vm_id)
+        await self._negotiate_name(name, vm_id)
 
-    async def _commit(self, name: str, vm_id: str) -> bool:
+    async def _commit_name(self, name: str, vm_id: str) -> bool:
         """Reserve a VM name in the cluster state. Return False if the record keeps changing."""
         assert self._service is not None
         collections, key = self._service.collections, name.lower()
         own = VM_NAMES.put(key, VmName(vms={vm_id: self._own}))
         record, revision = None, None
         for _ in range(COMMIT_ATTEMPTS):
-            if record is not None or self._suspects(name):
-                for claim in await self._claims(name, record):
+            if record is not None or self._possible_holders(name):
+                for claim in await self._query_claims(name, record):
                     # A rival that has not committed yet must also win this race.
                     if claim.state != "reserving" or (record and claim.vm_id in record.vms):
-                        raise _taken(name, claim)
+                        raise _name_taken_error(name, claim)
             expected = [VM_NAMES.expect(key, revision)]
             if await collections.commit(expected, [own], within=RESERVE_SECONDS):
                 return True
             record, revision = await collections.read(VM_NAMES, key, within=RESERVE_SECONDS)
         return False
 
-    async def _agree(self, name: str, vm_id: str) -> None:
+    async def _negotiate_name(self, name: str, vm_id: str) -> None:
         """Reserve a VM name without a quorum, by querying the peers.
 
         In a race, at least one node sees the other: the higher VM id yields, and the lower one
         waits.
         """
         deadline = trio.current_time() + RESERVE_SECONDS
-        while claims := await self._claims(name, self._known(name)):
+        while claims := await self._query_claims(name, self._cached_entry(name)):
             for claim in claims:
                 late = trio.current_time() >= deadline
                 if claim.state != "reserving" or claim.vm_id < vm_id or late:
-                    raise _taken(name, claim)
+                    raise _name_taken_error(name, claim)
             await trio.sleep(RETRY_SECONDS)
 
     async def release(self, name: str) -> JsonObject:
@@ -137,11 +141,11 @@ class NameRegistry:
 
         Raises VmNotFoundError if no VM has the name, VmConflictError if its node is reachable.
         """
-        claims = await self._claims(name, self._known(name))
+        claims = await self._query_claims(name, self._cached_entry(name))
         silent = {claim.vm_id: claim.node for claim in claims if claim.state == "silent"}
         if not silent and claims and claims[0].state == "missing":
-            raise _taken(name, claims[0])
-        if not silent and (claims or self._inventory.named(name)):
+            raise _name_taken_error(name, claims[0])
+        if not silent and (claims or self._inventory.with_name(name)):
             node = claims[0].node if claims else self._neighbours.own
             raise VmConflictError(
                 f"cannot release the name {name}",
@@ -153,7 +157,7 @@ class NameRegistry:
 
         def without_silent(old: VmName | None) -> VmName | None:
             kept = {} if old is None else old.vms
-            return _with(
+            return _with_holders(
                 old,
                 {
                     id: one
@@ -175,10 +179,10 @@ class NameRegistry:
 
     async def check_unambiguous(self, name: str) -> None:
         """Raise VmInvalidError if several VMs have the name and not all are on this node."""
-        vms = [(vm.id, name, self._own.node_name) for vm in self._inventory.named(name)]
-        suspects = self._suspects(name)
+        vms = [(vm.id, name, self._own.node_name) for vm in self._inventory.with_name(name)]
+        suspects = self._possible_holders(name)
         if suspects and len(vms) + len(suspects) > 1:
-            claims = await self._claims(name, self._known(name))
+            claims = await self._query_claims(name, self._cached_entry(name))
             vms += [(one.vm_id, name, one.node.name) for one in claims if one.state != "reserving"]
             if len(vms) > 1:
                 raise ambiguous_name(name, vms)
@@ -189,12 +193,12 @@ class NameRegistry:
         The VM may since have failed over and been deleted, or its name been released.
         """
         if self._has_quorum() and silent.host is not None and silent.host.reserves_names:
-            record = self._known(name)
+            record = self._cached_entry(name)
             holder = record.vms.get(vm_id) if record else None
-            return holder is not None and self._counts(vm_id, holder)
+            return holder is not None and self._holds_name(vm_id, holder)
         return (silent.node.id, vm_id) not in self._released
 
-    def _counts(self, vm_id: str, holder: Holder) -> bool:
+    def _holds_name(self, vm_id: str, holder: Holder) -> bool:
         """Return whether an entry keeps its name without confirmation from its node.
 
         A VM missing from the catalog no longer exists, unless its node is just slow to publish it.
@@ -205,18 +209,22 @@ class NameRegistry:
             or (holder.node, vm_id) in self._released
         ):
             return False
-        return vm_id in self._service.collections.view(VMS) or holder.node in self._peers.sees()
+        return (
+            vm_id in self._service.collections.view(VMS) or holder.node in self._peers.round_trips()
+        )
 
-    def _suspects(self, name: str) -> set[str]:
+    def _possible_holders(self, name: str) -> set[str]:
         """Return the ids of remote VMs that may have the name, from cached entries and reports."""
-        record = self._known(name)
-        found = {id for id, one in record.vms.items() if self._counts(id, one)} if record else set()
+        record = self._cached_entry(name)
+        found = (
+            {id for id, one in record.vms.items() if self._holds_name(id, one)} if record else set()
+        )
         found.update(self._missing_claims(name))
-        for one in self._neighbours.known():
-            for vm in one.machines.named(name):
+        for one in self._neighbours.cached():
+            for vm in one.vms.named(name):
                 if one.state == "answers" or self.still_has_name(one, vm["id"], name):
                     found.add(vm["id"])
-        return {id for id in found if id not in self._inventory.machines}
+        return {id for id in found if id not in self._inventory.vms}
 
     def _missing_claims(self, name: str) -> dict[str, _Claim]:
         records = self._service.collections.view(VMS) if self._service else {}
@@ -226,13 +234,13 @@ class NameRegistry:
             if (record := records.get(id)) and record.name.lower() == name.lower()
         }
 
-    async def _claims(self, name: str, record: VmName | None) -> list[_Claim]:
+    async def _query_claims(self, name: str, record: VmName | None) -> list[_Claim]:
         """Query all nodes for claims to a name, since an entry's VM may have moved."""
         search = await self._neighbours.search(name)
         self._released = {pair for pair in self._released if pair[0] not in search.answered}
         claims = self._missing_claims(name)
         for id, holder in record.vms.items() if record else ():
-            if holder.node not in search.answered and self._counts(id, holder):
+            if holder.node not in search.answered and self._holds_name(id, holder):
                 node = Node(holder.node, holder.node_name or holder.node[:8])
                 claims[id] = _Claim(id, node, "silent")
         for id, node in search.reserving.items():
@@ -244,9 +252,9 @@ class NameRegistry:
                 claims[id] = _Claim(id, one.node, "exists")
             elif self.still_has_name(one, id, name):
                 claims.setdefault(id, _Claim(id, one.node, "silent"))
-        return [claim for id, claim in claims.items() if id not in self._inventory.machines]
+        return [claim for id, claim in claims.items() if id not in self._inventory.vms]
 
-    def _known(self, name: str) -> VmName | None:
+    def _cached_entry(self, name: str) -> VmName | None:
         if self._service is None:
             return None
         return self._service.collections.view(VM_NAMES).get(name.lower())
@@ -257,7 +265,7 @@ class NameRegistry:
             service is not None
             and service.in_cluster.is_set()
             and service.collections.synchronized.is_set()
-            and not service.mode.why_gossip
+            and not service.mode.gossip_reason
         )
 
     # --- This node's entries -------------------------------------------------------------------------
@@ -284,13 +292,13 @@ class NameRegistry:
     def reconcile(self, name: str) -> None:
         if self._service is None:
             return
-        key, known = name.lower(), self._known(name)
-        if self._reconciled(key, known) == known:
+        key, known = name.lower(), self._cached_entry(name)
+        if self._desired_entry(key, known) == known:
             self._arrived.pop(key, None)
         else:
-            self._service.collections.publish(VM_NAMES, key, partial(self._reconciled, key))
+            self._service.collections.publish(VM_NAMES, key, partial(self._desired_entry, key))
 
-    def _reconciled(self, key: str, old: VmName | None) -> VmName | None:
+    def _desired_entry(self, key: str, old: VmName | None) -> VmName | None:
         """Return the name record *old* with this node's entries brought up to date."""
         reserved, arrived = self._names.reserved_for(key), self._arrived.get(key, ())
         vms = {
@@ -298,13 +306,13 @@ class NameRegistry:
             for id, holder in (old.vms.items() if old else ())
             if id == reserved or (holder.node != self._own.node and id not in arrived)
         }
-        for vm in filter(_is_here, self._inventory.named(key)):
+        for vm in filter(_is_here, self._inventory.with_name(key)):
             vms.setdefault(vm.id, self._own)
-        return _with(old, vms)
+        return _with_holders(old, vms)
 
     def _reconcile_all(self) -> None:
         assert self._service is not None
-        for vm in self._inventory.machines.values():
+        for vm in self._inventory.vms.values():
             self._vm_changed(None, vm)
         for key in list(self._service.collections.view(VM_NAMES)):
             self.reconcile(key)
@@ -333,13 +341,13 @@ def _is_here(vm: Vm) -> bool:
     return vm.move is None or vm.move.state != "arriving"
 
 
-def _with(old: VmName | None, vms: dict[str, Holder]) -> VmName | None:
+def _with_holders(old: VmName | None, vms: dict[str, Holder]) -> VmName | None:
     if not vms:
         return None
     return VmName(vms=vms) if old is None else old.model_copy(update={"vms": vms})
 
 
-def _taken(name: str, claim: _Claim) -> VmConflictError:
+def _name_taken_error(name: str, claim: _Claim) -> VmConflictError:
     what, node = f"VM {name} already exists", claim.node.name
     if claim.state == "missing":
         return VmConflictError(

@@ -22,19 +22,19 @@ from novacron.orchestration.hosts.status import HostStatus, read_host
 from novacron.orchestration.hosts.vm_list import VmList
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import Node, Peers, UnknownRequestError
-from novacron.orchestration.references import SHORTEST, ambiguous_name
 from novacron.record import Record
+from novacron.tasks.references import MIN_ID_PREFIX_LENGTH, ambiguous_name
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 
-PATIENCE: Final = 1.0
-SHORT_PATIENCE: Final = 0.3
+QUERY_TIMEOUT_SECONDS: Final = 1.0
+SHORT_TIMEOUT_SECONDS: Final = 0.3
 """For a node that missed the last query and has no session, so that commands stay fast."""
-LONG_PATIENCE: Final = 5.0
-EVERY: Final = 15.0
+POLL_TIMEOUT_SECONDS: Final = 5.0
+POLL_INTERVAL_SECONDS: Final = 15.0
 """Background polling keeps a last known state for a node that fails."""
 START_SECONDS: Final = 60.0
 """For this long after its start, the node may not know the VMs of all peers."""
-BEFORE: Final = "0.1.0"
+LEGACY_RELEASE: Final = "0.1.0"
 """The last release without host reports."""
 
 State = Literal["answers", "silent", "older"]
@@ -57,7 +57,7 @@ class Neighbour(Record):
     heard_at: float | None = None
     """Time of the last response, in seconds since the epoch; None if none since startup."""
     host: HostStatus | None = None
-    machines: VmList = VmList()
+    vms: VmList = VmList()
     """VM summaries from the last report."""
     number: int = 0
     """Version of the VM list; increases with every change."""
@@ -103,14 +103,14 @@ class Neighbours:
         self._reports: dict[str, _Report] = {}
         """The last gossiped report of each node."""
         self._started_at = time.monotonic()
-        HOST_READ.serve(peers, self._answer)
+        HOST_READ.serve(peers, self._serve_query)
 
     async def run(self) -> None:
         """Poll the other nodes in the background to keep their cached state current."""
         while True:
-            seen = self._peers.sees()
+            seen = self._peers.round_trips()
             questions: dict[str, HostQuery] = {}
-            for one in self.known():
+            for one in self.cached():
                 id = one.node.id
                 reported = self._reports[id].number if id in self._reports else None
                 if one.state == "answers" and id in seen and reported == one.number:
@@ -119,19 +119,19 @@ class Neighbours:
                     # Gossip carries the changes that raise no event.
                     changes_only = True if id in self._reports else None
                     questions[id] = HostQuery(number=one.number or None, changes_only=changes_only)
-            await self._look(LONG_PATIENCE, questions)
-            await trio.sleep(EVERY)
+            await self._refresh(POLL_TIMEOUT_SECONDS, questions)
+            await trio.sleep(POLL_INTERVAL_SECONDS)
 
-    def hear(self, id: str, report: HostReport | None) -> None:
+    def receive_report(self, id: str, report: HostReport | None) -> None:
         """Store a node's gossiped report; None withdraws it."""
         if report is None:
             self._reports.pop(id, None)
             return
         vms = self._reports[id].vms if id in self._reports else VmList()
-        self._reports[id] = _read(report, vms)
-        self._take_report(id)
+        self._reports[id] = _parse_report(report, vms)
+        self._apply_report(id)
 
-    def _take_report(self, id: str) -> None:
+    def _apply_report(self, id: str) -> None:
         node = next((node for node in self._peers.all() if node.id == id), None)
         if node is None:
             return
@@ -139,13 +139,13 @@ class Neighbours:
         if report.number < before.number:
             # A direct response was newer.
             return
-        one = self._reported(node, report)
-        if id not in self._peers.sees():
+        one = self._state_from_report(node, report)
+        if id not in self._peers.round_trips():
             why = before.why or "no session with the node"
             one = one._replace(state="silent", why=why, heard_at=before.heard_at)
         self._known[id] = one
 
-    def known(self) -> Sequence[Neighbour]:
+    def cached(self) -> Sequence[Neighbour]:
         """Return the last known state of the other nodes, sorted by name, without querying them."""
         found = [
             self._known.get(node.id, Neighbour(node, "silent", "not queried yet"))
@@ -156,31 +156,33 @@ class Neighbours:
     def why_down(self, id: str) -> str:
         """Return why a node is known to be down (no response, no session), or an empty string."""
         one = self._known.get(id)
-        if one is None or one.state != "silent" or id in self._peers.sees():
+        if one is None or one.state != "silent" or id in self._peers.round_trips():
             return ""
         return one.why or "no session with the node"
 
-    async def look(self, patience: float = PATIENCE) -> Sequence[Neighbour]:
+    async def query_all(
+        self, timeout_seconds: float = QUERY_TIMEOUT_SECONDS
+    ) -> Sequence[Neighbour]:
         """Query all other nodes and return their state, waiting at most *timeout_seconds*."""
-        await self._look(patience, {node.id: HostQuery() for node in self._peers.all()})
-        return self.known()
+        await self._refresh(timeout_seconds, {node.id: HostQuery() for node in self._peers.all()})
+        return self.cached()
 
-    async def look_for_changes(self) -> Sequence[Neighbour]:
+    async def query_changes(self) -> Sequence[Neighbour]:
         """Query all other nodes for changed VMs only; figures such as uptime may be stale."""
         questions = {
             one.node.id: HostQuery(number=one.number or None, changes_only=True)
-            for one in self.known()
+            for one in self.cached()
         }
-        await self._look(PATIENCE, questions)
-        return self.known()
+        await self._refresh(QUERY_TIMEOUT_SECONDS, questions)
+        return self.cached()
 
-    async def _look(self, patience: float, questions: Mapping[str, HostQuery]) -> None:
+    async def _refresh(self, timeout_seconds: float, questions: Mapping[str, HostQuery]) -> None:
         earlier = dict(self._reports)
         # A delta applies to the version that was requested, whatever arrives meanwhile.
-        lists = {id: one.machines for id, one in self._known.items()}
-        answers = await self._ask_all(questions, patience)
+        lists = {id: one.vms for id, one in self._known.items()}
+        answers = await self._query_nodes(questions, timeout_seconds)
         self._known = {
-            node.id: self._judged(node, answers[node.id], lists.get(node.id, VmList()))
+            node.id: self._state_from_response(node, answers[node.id], lists.get(node.id, VmList()))
             if node.id in answers
             else self._known[node.id]._replace(node=node)
             for node in self._peers.all()
@@ -190,34 +192,34 @@ class Neighbours:
             # Gossip that arrived during the wait may be newer than a response.
             report = self._reports.get(id)
             if report and report is not earlier.get(id) and report.number > one.number:
-                self._take_report(id)
+                self._apply_report(id)
         states = Counter(one.state for one in self._known.values())
         for state, status in STATUS.items():
             NODES.set(states[state], status)
         unheard = [id for id, one in self._known.items() if one.heard_at is None]
         if unheard:
-            await self._ask_about(unheard)
+            await self._query_indirectly(unheard)
 
-    def _judged(self, node: Node, answer: Answer, vms: VmList) -> Neighbour:
+    def _state_from_response(self, node: Node, answer: Answer, vms: VmList) -> Neighbour:
         before = self._known.get(node.id, Neighbour(node, "silent"))
         if isinstance(answer, NovaCronError):
             why = answer.why if isinstance(answer, UnknownRequestError) else str(answer)
             return before._replace(node=node, state="silent", why=why)
         if isinstance(answer, Room):
-            return _of_an_older_release(node, answer)
-        return self._reported(node, _read(answer, vms))
+            return _legacy_neighbour(node, answer)
+        return self._state_from_report(node, _parse_report(answer, vms))
 
-    def _reported(self, node: Node, report: _Report) -> Neighbour:
+    def _state_from_report(self, node: Node, report: _Report) -> Neighbour:
         if isinstance(report.host, str):
             before = self._known.get(node.id, Neighbour(node, "silent"))
             return before._replace(node=node, state="silent", why=report.host)
         return Neighbour(node, "answers", "", time.time(), report.host, report.vms, report.number)
 
-    async def _ask_about(self, unheard: Sequence[str]) -> None:
+    async def _query_indirectly(self, unheard: Sequence[str]) -> None:
         """Ask reachable peers about the nodes that have not responded since this one started."""
         others = [id for id, one in self._known.items() if one.state == "answers"]
         question = HostQuery(about=tuple(unheard))
-        answers = await self._ask_all(dict.fromkeys(others, question), SHORT_PATIENCE)
+        answers = await self._query_nodes(dict.fromkeys(others, question), SHORT_TIMEOUT_SECONDS)
         reports = [answer for answer in answers.values() if isinstance(answer, HostReport)]
         for heard in (heard for report in reports for heard in report.about or ()):
             one = self._known.get(heard.id)
@@ -225,10 +227,10 @@ class Neighbours:
                 # A later release may describe hosts in another way; only this hint is lost by that.
                 with suppress(TypeError, ValueError, KeyError):
                     if one.node.id not in self._reports:
-                        one = one._replace(host=read_host(heard.host), machines=VmList(heard.vms))
+                        one = one._replace(host=read_host(heard.host), vms=VmList(heard.vms))
                     self._known[one.node.id] = one._replace(heard_at=heard.heard_at)
 
-    async def _answer(self, node: str, query: HostQuery) -> HostReport:
+    async def _serve_query(self, node: str, query: HostQuery) -> HostReport:
         if query.about is None:
             return await self._report(query)
         known = [self._known[id] for id in query.about if id in self._known]
@@ -238,28 +240,32 @@ class Neighbours:
                     id=one.node.id,
                     heard_at=one.heard_at,
                     host=one.host.to_wire(),
-                    vms=list(one.machines),
+                    vms=list(one.vms),
                 )
                 for one in known
                 if one.heard_at is not None and one.host is not None
             )
         )
 
-    async def _ask_all(
-        self, questions: Mapping[str, HostQuery], patience: float
+    async def _query_nodes(
+        self, questions: Mapping[str, HostQuery], timeout_seconds: float
     ) -> dict[str, Answer]:
         """Query nodes concurrently; return each one's response or error, by node id."""
         answers: dict[str, Answer] = {}
-        seen = self._peers.sees()
+        seen = self._peers.round_trips()
 
         async def ask(id: str, question: HostQuery) -> None:
             before = self._known.get(id)
             gone = before is not None and before.state == "silent" and id not in seen
-            within = min(patience, SHORT_PATIENCE) if gone and patience <= PATIENCE else patience
+            within = (
+                min(timeout_seconds, SHORT_TIMEOUT_SECONDS)
+                if gone and timeout_seconds <= QUERY_TIMEOUT_SECONDS
+                else timeout_seconds
+            )
             answers[id] = VmUnresponsiveError(f"no response within {within:g} s")
             with trio.move_on_after(within):
                 try:
-                    answers[id] = await self._ask(id, question)
+                    answers[id] = await self._query_node(id, question)
                 except NovaCronError as exc:
                     answers[id] = exc
 
@@ -268,7 +274,7 @@ class Neighbours:
                 nursery.start_soon(ask, id, question)
         return answers
 
-    async def _ask(self, id: str, question: HostQuery) -> HostReport | Room:
+    async def _query_node(self, id: str, question: HostQuery) -> HostReport | Room:
         try:
             return await HOST_READ.call(self._peers, id, question)
         except UnknownRequestError:
@@ -286,20 +292,21 @@ class Neighbours:
 
     async def search(self, reference: str) -> Search:
         """Query all nodes for the VMs that match a name or id."""
-        answers = await self._ask_all(
-            {node.id: HostQuery(find=reference) for node in self._peers.all()}, PATIENCE
+        answers = await self._query_nodes(
+            {node.id: HostQuery(find=reference) for node in self._peers.all()},
+            QUERY_TIMEOUT_SECONDS,
         )
         found: dict[str, tuple[Neighbour, str]] = {}
         reserving, answered = {}, set()
         # A migrating VM may be on two nodes; the one that responds wins.
-        asked = [one for one in self.known() if one.node.id in answers]
+        asked = [one for one in self.cached() if one.node.id in answers]
         for one in sorted(
             asked, key=lambda one: not isinstance(answers[one.node.id], NovaCronError)
         ):
             answer = answers[one.node.id]
             if isinstance(answer, NovaCronError):
                 one = one._replace(state="silent", why=str(answer))
-                matching = [vm for vm in one.machines if is_meant(reference, vm)]
+                matching = [vm for vm in one.vms if matches_vm(reference, vm)]
             elif isinstance(answer, Room):
                 matching = []
             else:
@@ -310,7 +317,7 @@ class Neighbours:
             found |= {vm["id"]: (one, vm["name"]) for vm in matching}
         return Search(found, reserving, answered)
 
-    async def owner(
+    async def find_owner(
         self,
         reference: str,
         still_has_name: Callable[[Neighbour, str, str], bool] = lambda *_: True,
@@ -325,9 +332,9 @@ class Neighbours:
           VmInvalidError: The name is ambiguous.
           VmUnresponsiveError: The VM's node is unreachable, or this node has only just started.
         """
-        for one in self.known():
+        for one in self.cached():
             # A full id is unambiguous, so skip the search on this frequent path.
-            if one.state == "answers" and one.machines.get(reference) is not None:
+            if one.state == "answers" and one.vms.get(reference) is not None:
                 return one
         search = await self.search(reference)
         found = search.found
@@ -339,7 +346,7 @@ class Neighbours:
             if one.state == "answers" or still_has_name(one, id, name)
         } or found
         if not found:
-            mute = [one for one in self.known() if one.node.id not in search.answered]
+            mute = [one for one in self.cached() if one.node.id not in search.answered]
             unheard = [one.node.name for one in mute if one.host is None]
             if unheard and time.monotonic() - self._started_at < START_SECONDS:
                 # A client that waits out a restart must not conclude that its VM is deleted.
@@ -348,13 +355,13 @@ class Neighbours:
                     why=f"this node has just started, and has not heard from {', '.join(unheard)}",
                     remedy="try again; `novacron nodes` shows which nodes are up",
                 )
-            self._check_unknown(reference, [one.node.name for one in mute])
+            self._raise_not_found_hint(reference, [one.node.name for one in mute])
             return None
         if len(found) > 1:
             vms = [(id, name, one.node.name) for id, (one, name) in found.items()]
             raise ambiguous_name(reference, vms)
         [(one, name)] = found.values()
-        if one.state != "answers" and one.node.id not in self._peers.sees():
+        if one.state != "answers" and one.node.id not in self._peers.round_trips():
             # A busy node with a session still gets the call, which has a longer timeout.
             raise VmUnresponsiveError(
                 f"{name} is on {one.node.name}, which is unreachable",
@@ -363,12 +370,12 @@ class Neighbours:
             )
         return one
 
-    def _check_unknown(self, reference: str, mute: Sequence[str]) -> None:
+    def _raise_not_found_hint(self, reference: str, mute: Sequence[str]) -> None:
         """Raise VmNotFoundError if there is a similar name or an unreachable node to mention."""
         names = {
             vm["name"].lower(): f"{vm['name']} on {one.node.name}"
-            for one in self.known()
-            for vm in one.machines
+            for one in self.cached()
+            for vm in one.vms
         }
         near = difflib.get_close_matches(reference.lower(), names, 1)
         if near or mute:
@@ -387,7 +394,11 @@ def find_node(nodes: Sequence[Node], reference: str) -> Node:
     found = (
         [node for node in nodes if node.id == wanted]
         or [node for node in nodes if node.name.lower() == wanted]
-        or [node for node in nodes if len(wanted) >= SHORTEST and node.id.startswith(wanted)]
+        or [
+            node
+            for node in nodes
+            if len(wanted) >= MIN_ID_PREFIX_LENGTH and node.id.startswith(wanted)
+        ]
     )
     if len(found) == 1:
         return found[0]
@@ -404,15 +415,15 @@ def find_node(nodes: Sequence[Node], reference: str) -> Node:
     )
 
 
-def is_meant(reference: str, machine: Mapping[str, str]) -> bool:
+def matches_vm(reference: str, vm: Mapping[str, str]) -> bool:
     """Return whether *reference* is the VM's name, id or id prefix."""
     wanted = reference.lower()
-    return machine["name"].lower() == wanted or (
-        len(wanted) >= SHORTEST and machine["id"].startswith(wanted)
+    return vm["name"].lower() == wanted or (
+        len(wanted) >= MIN_ID_PREFIX_LENGTH and vm["id"].startswith(wanted)
     )
 
 
-def _read(report: HostReport, vms: VmList) -> _Report:
+def _parse_report(report: HostReport, vms: VmList) -> _Report:
     """Parse a host report, applying its changes to the list *vms*."""
     if report.vms is not None:
         vms = VmList(report.vms)
@@ -424,9 +435,13 @@ def _read(report: HostReport, vms: VmList) -> _Report:
         return _Report(f"invalid host report: {exc}", report.number, vms)
 
 
-def _of_an_older_release(node: Node, room: Room) -> Neighbour:
+def _legacy_neighbour(node: Node, room: Room) -> Neighbour:
     host = HostStatus(
-        node.id, node.name, BEFORE, cordoned=room.cordoned, memory_limit_bytes=room.free_bytes
+        node.id,
+        node.name,
+        LEGACY_RELEASE,
+        cordoned=room.cordoned,
+        memory_limit_bytes=room.free_bytes,
     )
-    why = f"release {BEFORE} does not report its VMs to other nodes"
+    why = f"release {LEGACY_RELEASE} does not report its VMs to other nodes"
     return Neighbour(node, "older", why, time.time(), host)

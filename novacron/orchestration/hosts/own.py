@@ -10,30 +10,30 @@ import trio
 
 from novacron import __version__
 from novacron.component import JsonObject
-from novacron.environment.machine import Machine as Host
-from novacron.environment.probes.network import fastest_bps, interfaces
+from novacron.environment.host_files import HostFiles as Host
+from novacron.environment.probes.network import fastest_bps, probe_interfaces
 from novacron.errors import NovaCronError
-from novacron.orchestration.events import Events
 from novacron.orchestration.hosts.calls import HostQuery, HostReport
 from novacron.orchestration.hosts.status import (
+    CpuInfo,
     HeldImage,
     HostStatus,
     PoolSpace,
-    Processor,
-    processor,
+    parse_cpuinfo,
 )
 from novacron.orchestration.hosts.vm_list import VmList
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
-from novacron.orchestration.vms.service import Machines
+from novacron.orchestration.vms.service import VmService
+from novacron.tasks.events import Events
+from novacron.tasks.queue import Tasks
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.storage.pools import Pool, Pools
 from novacron.vm.versions import SPEC_VERSION
 
-POOL_PATIENCE: Final = 0.2
+POOL_TIMEOUT_SECONDS: Final = 0.2
 """After this, a pool's last known usage is reported: a hung mount must not make the node look down.
 """
 
@@ -53,7 +53,7 @@ class OwnHost:
         admission: Admission,
         hypervisor: Hypervisor,
         power: Power,
-        machines: Machines,
+        vms: VmService,
         peers: Peers,
         labels: Mapping[str, str],
         mode: Callable[[], str],
@@ -66,66 +66,66 @@ class OwnHost:
         self._admission = admission
         self._hypervisor = hypervisor
         self._power = power
-        self._machines = machines
+        self._vm_service = vms
         self._peers = peers
         self._labels = dict(labels)
         self._mode = mode
-        self._processor: Processor | None = None
-        self._network_bps = 0
+        self._cpu: CpuInfo | None = None
+        self._network_bits_per_second = 0
         self._spaces: dict[str, PoolSpace] = {}
         self._vms, self._vms_number = VmList(), 0
 
     async def report(self, query: HostQuery) -> HostReport:
         if query.find is not None:
             return HostReport(
-                vms=list(self._machines.listed(self._inventory.matching(query.find))),
+                vms=list(self._vm_service.summarize(self._inventory.matching(query.find))),
                 reserving=self._admission.names.reserved_for(query.find),
             )
         number = self._events.number
         host = (await self.status()).to_wire()
         if query.number == number:
             return HostReport(host=host, number=number)
-        if query.changes_only and query.number and (changes := self._changes(query.number)):
+        if query.changes_only and query.number and (changes := self._changes_since(query.number)):
             return HostReport(
                 host=host, number=number, changed=list(changes[0]), removed=changes[1]
             )
-        return HostReport(host=host, number=number, vms=list(self._machines.list()))
+        return HostReport(host=host, number=number, vms=list(self._vm_service.list()))
 
     def vms(self) -> VmList:
         """Return this node's VMs, each as of its last event."""
-        changes = self._changes(self._vms_number)
-        self._vms = self._vms.updated(*changes) if changes else VmList(self._machines.list())
+        changes = self._changes_since(self._vms_number)
+        self._vms = self._vms.updated(*changes) if changes else VmList(self._vm_service.list())
         self._vms_number = self._events.number
         return self._vms
 
-    def _changes(self, number: int) -> tuple[Sequence[JsonObject], tuple[str, ...]] | None:
+    def _changes_since(self, number: int) -> tuple[Sequence[JsonObject], tuple[str, ...]] | None:
         """Return the VMs changed and the ids removed since version *number*; None if unknown."""
         if self._events.lost(number - 1):
             return None
         ids: set[str] = set()
         for event in self._events.since(number - 1, "vm,task", None):
             ids.update([event.subject] if event.kind == "vm" else self._tasks.holds(event.subject))
-        vms = self._inventory.machines
-        changed = self._machines.listed(vms[id] for id in ids if id in vms)
+        vms = self._inventory.vms
+        changed = self._vm_service.summarize(vms[id] for id in ids if id in vms)
         return changed, tuple(id for id in ids if id not in vms)
 
     async def status(self) -> HostStatus:
-        if self._processor is None:
-            self._processor = processor(await trio.to_thread.run_sync(_CPUINFO.read_text))
-            found = await trio.to_thread.run_sync(interfaces, Host())
-            self._network_bps = fastest_bps(found) or 0
-        with trio.move_on_after(POOL_PATIENCE):
+        if self._cpu is None:
+            self._cpu = parse_cpuinfo(await trio.to_thread.run_sync(_CPUINFO.read_text))
+            found = await trio.to_thread.run_sync(probe_interfaces, Host())
+            self._network_bits_per_second = fastest_bps(found) or 0
+        with trio.move_on_after(POOL_TIMEOUT_SECONDS):
             async with trio.open_nursery() as nursery:
                 for pool in self._pools.all():
-                    nursery.start_soon(self._measure, pool)
+                    nursery.start_soon(self._measure_pool, pool)
         return HostStatus(
             id=self._node.id,
             name=self._node.name,
             version=__version__,
             pools=list(self._spaces.values()),
-            architecture=self._processor.architecture,
-            cpu_model=self._processor.model,
-            cpu_features=self._processor.features,
+            architecture=self._cpu.architecture,
+            cpu_model=self._cpu.model,
+            cpu_features=self._cpu.features,
             accelerator=self._hypervisor.accelerator_name,
             # Hundreds of details of nested virtualization would only swell every report.
             kvm_features=sorted(
@@ -137,18 +137,18 @@ class OwnHost:
             spec_version=SPEC_VERSION,
             reserves_names=True,
             has_qemu=not self._hypervisor.qemu_missing,
-            network_bps=self._network_bps,
+            network_bps=self._network_bits_per_second,
             labels=self._labels,
             mode=self._mode(),
             images=[
                 HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
                 for image in self._inventory.images.values()
             ],
-            sees=self._peers.sees(),
+            sees=self._peers.round_trips(),
             **self._admission.view(self._power.running()),
         )
 
-    async def _measure(self, pool: Pool) -> None:
+    async def _measure_pool(self, pool: Pool) -> None:
         try:
             space = await self._pools.space(pool)
         except NovaCronError:

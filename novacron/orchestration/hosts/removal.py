@@ -24,18 +24,18 @@ async def remove_node(
       StateError: The quorum was lost; nothing was removed.
     """
     if node.id == neighbours.own.id:
-        raise _not_gone(node, "a node cannot remove itself")
-    witnesses = set(await network.witnesses(node.id))
-    others = {one.node.id: one for one in await neighbours.look()}
+        raise _still_up_error(node, "a node cannot remove itself")
+    witnesses = set(await network.find_witnesses(node.id))
+    others = {one.node.id: one for one in await neighbours.query_all()}
     target = others.pop(node.id, None)
     if neighbours.own.id in witnesses or (target is not None and target.state != "silent"):
-        raise _not_gone(node, "the node still responds")
+        raise _still_up_error(node, "the node still responds")
     answering = [one for one in others.values() if one.state == "answers"]
     # Nodes of an earlier release probe nothing, and report their sessions only.
     witnesses |= {one.node.id for one in answering if one.host and node.id in one.host.sees}
     if witnesses:
         names = ", ".join(sorted(map(network.members.name_of, witnesses)))
-        raise _not_gone(node, f"{names} can still reach the node")
+        raise _still_up_error(node, f"{names} can still reach the node")
     await fence(node.id)
     try:
         removed = await network.remove_member(node.id)
@@ -46,12 +46,12 @@ async def remove_node(
             remedy="free up space in the data directory; if the node is listed after a restart, remove it again",
         ) from exc
     if not removed:
-        raise _not_gone(node, "the node has just reconnected")
-    taken_over = {vm["id"] for one in answering for vm in one.machines}
-    return [vm for vm in (target.machines if target else ()) if vm["id"] not in taken_over]
+        raise _still_up_error(node, "the node has just reconnected")
+    taken_over = {vm["id"] for one in answering for vm in one.vms}
+    return [vm for vm in (target.vms if target else ()) if vm["id"] not in taken_over]
 
 
-def _not_gone(node: Node, why: str) -> VmConflictError:
+def _still_up_error(node: Node, why: str) -> VmConflictError:
     return VmConflictError(
         f"cannot remove {node.name} while it is up",
         why=why,

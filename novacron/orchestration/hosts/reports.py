@@ -18,14 +18,14 @@ from novacron.cluster.state.errors import StateCompactedError, StateError
 from novacron.cluster.state.gossip.store import PREFIX, owner_of, prefix_of
 from novacron.cluster.state.store import Change, Delete, Entry, Put, StateStore
 from novacron.component import JsonObject
-from novacron.orchestration.events import Events
 from novacron.orchestration.hosts.calls import HostQuery, HostReport
-from novacron.orchestration.hosts.neighbours import EVERY, Neighbours
+from novacron.orchestration.hosts.neighbours import POLL_INTERVAL_SECONDS, Neighbours
+from novacron.tasks.events import Events
 
 log = logging.getLogger("novacron.orchestration")
 
-GATHER: Final = 0.2
-BATCH: Final = 50
+DEBOUNCE_SECONDS: Final = 0.2
+MAX_RECORDS_PER_COMMIT: Final = 50
 HOST: Final = "host"
 VM: Final = "vm/"
 NUMBER: Final = "number"
@@ -49,20 +49,20 @@ class Reports:
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._report_always)
+            nursery.start_soon(self._publish_loop)
             while True:
                 with suppress(StateCompactedError):
-                    await self._follow()
+                    await self._watch_reports()
 
     # --- This node -------------------------------------------------------------------------------
 
-    async def _report_always(self) -> None:
+    async def _publish_loop(self) -> None:
         """Publish VMs on each event, and all periodically: some fields change without an event."""
-        written = await self._records(self._neighbours.own.id)
+        written = await self._read_records(self._neighbours.own.id)
         number, complete_at = None, trio.current_time()
         while True:
             if trio.current_time() >= complete_at:
-                number, complete_at = None, trio.current_time() + EVERY
+                number, complete_at = None, trio.current_time() + POLL_INTERVAL_SECONDS
             query = HostQuery(number=number, changes_only=True) if number else HostQuery()
             report = await self._report(query)
             number = report.number
@@ -74,30 +74,32 @@ class Reports:
                 )
                 await self._store.delete(self._own + NUMBER)
                 written.pop(NUMBER, None)
-                await trio.sleep(EVERY)
-            await trio.sleep(GATHER)
+                await trio.sleep(POLL_INTERVAL_SECONDS)
+            await trio.sleep(DEBOUNCE_SECONDS)
             with trio.move_on_at(complete_at):
-                await self._events.wait_past(number - 1)
+                await self._events.wait_after(number - 1)
 
     async def _publish(self, report: HostReport, written: dict[str, bytes]) -> None:
         """Write the parts of a report that differ from *written*.
 
         A new version alone is written only for a full report, as each task step increments it.
         """
-        wanted: dict[str, bytes | None] = {VM + id: None for id in report.removed or ()}
+        desired: dict[str, bytes | None] = {VM + id: None for id in report.removed or ()}
         if report.vms is not None:
-            wanted = {key: None for key in written if key.startswith(VM)}
+            desired = {key: None for key in written if key.startswith(VM)}
         for vm in report.vms or report.changed or ():
-            wanted[VM + vm["id"]] = json.dumps({**vm, "uptime_seconds": None}).encode()
+            desired[VM + vm["id"]] = json.dumps({**vm, "uptime_seconds": None}).encode()
         host = json.dumps(report.host).encode()
-        if HOST not in written or _steady(written[HOST]) != _steady(host):
-            wanted[HOST] = host
-        changes = [(key, value) for key, value in wanted.items() if value != written.get(key)]
+        if HOST not in written or _without_volatile_fields(
+            written[HOST]
+        ) != _without_volatile_fields(host):
+            desired[HOST] = host
+        changes = [(key, value) for key, value in desired.items() if value != written.get(key)]
         number = str(report.number).encode()
         if changes or (report.vms is not None and number != written.get(NUMBER)):
             changes.append((NUMBER, number))
-        for start in range(0, len(changes), BATCH):
-            batch = changes[start : start + BATCH]
+        for start in range(0, len(changes), MAX_RECORDS_PER_COMMIT):
+            batch = changes[start : start + MAX_RECORDS_PER_COMMIT]
             await self._store.commit(
                 (),
                 [
@@ -111,13 +113,13 @@ class Reports:
                 else:
                     written[key] = value
 
-    async def _records(self, node: str) -> dict[str, bytes]:
+    async def _read_records(self, node: str) -> dict[str, bytes]:
         listing = await self._store.list(prefix_of(node), "eventual")
         return {entry.key.removeprefix(prefix_of(node)): entry.value for entry in listing.entries}
 
     # --- Other nodes ------------------------------------------------------------------------------
 
-    async def _follow(self) -> None:
+    async def _watch_reports(self) -> None:
         listing = await self._store.list(PREFIX, "eventual")
         changes: Sequence[Entry | Change] = listing.entries
         # Per node whose earlier records are known: its changes, until its version arrives.
@@ -134,22 +136,22 @@ class Reports:
                         numbered.add(node)
                 for node in numbered:
                     if node in unread:
-                        report = _read(unread.pop(node), complete=False)
+                        report = _parse_records(unread.pop(node), complete=False)
                     else:
-                        report = _read(await self._records(node), complete=True)
+                        report = _parse_records(await self._read_records(node), complete=True)
                     if report is not None:
                         unread[node] = {HOST: json.dumps(report.host).encode()}
-                    self._neighbours.hear(node, report)
+                    self._neighbours.receive_report(node, report)
                 changes = await watch.next()
 
 
-def _steady(record: bytes) -> JsonObject:
+def _without_volatile_fields(record: bytes) -> JsonObject:
     """Return a host record without round-trip times and free bytes, which always change."""
     host = json.loads(record)
     return {**host, "sees": sorted(host["sees"]), "pools": [pool["name"] for pool in host["pools"]]}
 
 
-def _read(records: Mapping[str, bytes | None], *, complete: bool) -> HostReport | None:
+def _parse_records(records: Mapping[str, bytes | None], *, complete: bool) -> HostReport | None:
     """Build a host report from gossip records, or return None if they are partial or invalid.
 
     *complete* says whether they hold all of the node's VMs or only the changed ones.

@@ -16,7 +16,7 @@ RESTART_SECONDS: Final = 120.0
 RETRY_SECONDS: Final = 1.0
 
 
-async def read_patiently(read: Callable[[], Awaitable[T]]) -> T:
+async def read_with_retry(read: Callable[[], Awaitable[T]]) -> T:
     """Retry a side-effect-free *read* while its node is unavailable or starting.
 
     Raises PeerUnansweredError after :data:`RESTART_SECONDS`.

@@ -81,25 +81,25 @@ class HostStatus(Record):
         }
 
 
-def read_host(told: Mapping[str, Any]) -> HostStatus:
+def read_host(fields: Mapping[str, Any]) -> HostStatus:
     """Parse a peer's host status. Raises TypeError, ValueError or KeyError if it is invalid."""
-    pools = [PoolSpace._read(pool) for pool in told["pools"]]
-    images = [HeldImage._read(image) for image in told.get("images", ())]
-    host = HostStatus._read({**told, "pools": pools, "images": images})
+    pools = [PoolSpace._read(pool) for pool in fields["pools"]]
+    images = [HeldImage._read(image) for image in fields.get("images", ())]
+    host = HostStatus._read({**fields, "pools": pools, "images": images})
     for field, default in HostStatus._defaults.items():
-        wanted = (list, tuple) if isinstance(default, tuple) else type(default)
-        if default is not None and not isinstance(getattr(host, field), wanted):
+        expected = (list, tuple) if isinstance(default, tuple) else type(default)
+        if default is not None and not isinstance(getattr(host, field), expected):
             raise ValueError(f"{field} is not of type {type(default).__name__}")
     return host
 
 
-class Processor(Record):
+class CpuInfo(Record):
     architecture: str
     model: str
     features: Sequence[str]
 
 
-def processor(cpuinfo: str) -> Processor:
+def parse_cpuinfo(cpuinfo: str) -> CpuInfo:
     """Parse the first CPU in ``/proc/cpuinfo``; all CPUs of a host are alike."""
     found: dict[str, str] = {}
     for line in cpuinfo.splitlines():
@@ -107,4 +107,4 @@ def processor(cpuinfo: str) -> Processor:
         if colon:
             found.setdefault(name.strip().lower(), value.strip())
     features = found.get("flags") or found.get("features") or ""
-    return Processor(os.uname().machine, found.get("model name", ""), sorted(features.split()))
+    return CpuInfo(os.uname().machine, found.get("model name", ""), sorted(features.split()))

@@ -36,7 +36,7 @@ class VmList:
     def running(self) -> list[JsonObject]:
         return self._indexed("running")
 
-    def concerning(self, name: str, related: Iterable[str]) -> list[JsonObject]:
+    def relevant_to(self, name: str, related: Iterable[str]) -> list[JsonObject]:
         """Return the VMs that affect placing VM *name*, whose affinity rules name *related*."""
         found = [*self._indexed("away_from", name.lower()), *self._indexed("network")]
         found += [vm for other in related for vm in self.named(other)]

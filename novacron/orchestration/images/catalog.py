@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.cluster.collections.collection import Collection, T
-from novacron.cluster.state.errors import StateAwayError
+from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Delete, Put
 from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
 from novacron.orchestration.images.records import (
@@ -21,9 +21,9 @@ from novacron.orchestration.images.records import (
     ImageFile,
 )
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.references import SHORTEST, find
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.record import Record
+from novacron.tasks.references import MIN_ID_PREFIX_LENGTH, find
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.spec import Image
 from novacron.vm.storage.pools import Pool, Pools
@@ -98,14 +98,16 @@ class ImageCatalog:
     def view(self, collection: Collection[T]) -> Mapping[str, T]:
         return {} if self.collections is None else self.collections.view(collection)
 
-    def outdate(self, *hashes: str) -> None:
+    def mark_outdated(self, *hashes: str) -> None:
         """Queue the images with these checksums for reconciliation."""
         if self.collections is not None:
             self._outdated.update(hashes)
             self._outdated_added.set()
 
-    def outdate_all(self) -> None:
-        self.outdate(*self.view(IMAGES), *(one.sha256 for one in self._inventory.images.values()))
+    def mark_all_outdated(self) -> None:
+        self.mark_outdated(
+            *self.view(IMAGES), *(one.sha256 for one in self._inventory.images.values())
+        )
 
     async def take_outdated(self) -> set[str]:
         """Wait for outdated images, then return their checksums and clear the queue."""
@@ -119,10 +121,10 @@ class ImageCatalog:
         """Return the ids of all cluster members, whether up or down."""
         return {self.own.id, *(node.id for node in self._peers.all())}
 
-    def publishes(self, node_id: str) -> bool:
+    def has_published(self, node_id: str) -> bool:
         return node_id in self.view(POOLS)
 
-    def mounters(self, pool_id: str) -> dict[str, str]:
+    def nodes_with_pool(self, pool_id: str) -> dict[str, str]:
         """Return the names, by id, of the members that mount the pool with this identity."""
         members = self.members()
         return {
@@ -156,13 +158,15 @@ class ImageCatalog:
         return self.held_until.get(image.id, float("-inf")) > trio.current_time()
 
     def neighbours(self) -> Sequence[Neighbour]:
-        return self._neighbours.known() if self._neighbours else ()
+        return self._neighbours.cached() if self._neighbours else ()
 
-    async def ask_hosts(self) -> Listed:
+    async def query_hosts(self) -> Listed:
         """Query the reachable nodes for their images, including those not yet published."""
         if self._neighbours is None:
             return {}
-        return _reported(one for one in await self._neighbours.look() if one.state == "answers")
+        return _reported_images(
+            one for one in await self._neighbours.query_all() if one.state == "answers"
+        )
 
     def copies(
         self,
@@ -178,7 +182,9 @@ class ImageCatalog:
         """
         contents = self.view(IMAGES) if contents is None else contents
         local = [*self._inventory.images.values(), *(self.arriving.values() if importing else ())]
-        older = _reported(one for one in self.neighbours() if not self.publishes(one.node.id))
+        older = _reported_images(
+            one for one in self.neighbours() if not self.has_published(one.node.id)
+        )
         by_node = {self.own: local, **older, **(listed or {})}
         found: dict[tuple[str, str], Copy] = {}
         for node, images in by_node.items():
@@ -207,12 +213,14 @@ class ImageCatalog:
 
     async def read(self, sha256: str) -> ImageContent:
         """Read the current record of an image from the cluster state. Raises StateError."""
-        content, _ = await self._required().read(IMAGES, sha256, within=STATE_TIMEOUT_SECONDS)
+        content, _ = await self._require_collections().read(
+            IMAGES, sha256, within=STATE_TIMEOUT_SECONDS
+        )
         return content or ImageContent()
 
     async def change(self, sha256: str, change: FilesChange) -> ImageContent:
         """Atomically edit an image's file records and release unused names. Raises StateError."""
-        collections = self._required()
+        collections = self._require_collections()
         for _ in range(COMMIT_ATTEMPTS):
             stored, revision = await collections.read(IMAGES, sha256, within=STATE_TIMEOUT_SECONDS)
             old = stored or ImageContent()
@@ -232,7 +240,7 @@ class ImageCatalog:
                     changes.append(IMAGE_NAMES.delete(name))
             if await collections.commit(expected, changes, within=STATE_TIMEOUT_SECONDS):
                 return new
-        raise contended()
+        raise contention_error()
 
     def new_file(self, image: Image) -> ImageFile:
         """Build the cluster's file record for a local *image*."""
@@ -240,23 +248,23 @@ class ImageCatalog:
         pool_id = self.pool_id(image)
         return ImageFile(image=image, importer=self.own.name, nodes=nodes, pool_id=pool_id)
 
-    def _required(self) -> Collections:
+    def _require_collections(self) -> Collections:
         if self.collections is None:
-            raise StateAwayError(
+            raise StateUnavailableError(
                 "cannot access the cluster's image catalog", why="the node is starting"
             )
         return self.collections
 
 
-def contended() -> StateAwayError:
-    return StateAwayError(
+def contention_error() -> StateUnavailableError:
+    return StateUnavailableError(
         "cannot change the cluster's record of an image",
         why="too many concurrent changes by other nodes",
         remedy="try again",
     )
 
 
-def _reported(neighbours: Iterable[Neighbour]) -> dict[Node, Sequence[Image]]:
+def _reported_images(neighbours: Iterable[Neighbour]) -> dict[Node, Sequence[Image]]:
     """Return the images in the host reports, which lack pool, file and format."""
     return {
         one.node: [
@@ -275,15 +283,15 @@ def resolve(reference: str, copies: Sequence[Copy]) -> list[Copy]:
 
     Raises VmNotFoundError, VmInvalidError: no image matches, or several with different content.
     """
-    wanted, at, node = reference.lower().partition("@")
-    found = [copy for copy in copies if copy.image.sha256 == wanted] or [
-        copy for copy in copies if copy.image.name.lower() == wanted
+    key, at, node = reference.lower().partition("@")
+    found = [copy for copy in copies if copy.image.sha256 == key] or [
+        copy for copy in copies if copy.image.name.lower() == key
     ]
     if not found:
         images = {copy.image.id: copy.image for copy in copies}
-        image = find(wanted, images, lambda one: one.name, "image", "novacron image list")
+        image = find(key, images, lambda one: one.name, "image", "novacron image list")
         found = [copy for copy in copies if copy.image.id == image.id]
-    choices = ", ".join(sorted({qualified(group, copies) for group in grouped(found)}))
+    choices = ", ".join(sorted({unique_reference(group, copies) for group in group_copies(found)}))
     if at:
         found = _on_node(node, found)
         if not found:
@@ -303,13 +311,13 @@ def _on_node(node: str, copies: Sequence[Copy]) -> list[Copy]:
         copy
         for copy in copies
         if copy.node.name.lower() == node
-        or (len(node) >= SHORTEST and copy.node.id.startswith(node))
+        or (len(node) >= MIN_ID_PREFIX_LENGTH and copy.node.id.startswith(node))
     ]
     importers = {node, *(copy.node.name.lower() for copy in there)}
     return [copy for copy in copies if copy.importer.lower() in importers] or there
 
 
-def grouped(copies: Iterable[Copy]) -> list[list[Copy]]:
+def group_copies(copies: Iterable[Copy]) -> list[list[Copy]]:
     """Group copies that have the same name, content and kind."""
     groups: dict[tuple[str, str, str], list[Copy]] = {}
     for copy in copies:
@@ -318,7 +326,7 @@ def grouped(copies: Iterable[Copy]) -> list[list[Copy]]:
     return [groups[key] for key in sorted(groups)]
 
 
-def qualified(group: Sequence[Copy], copies: Sequence[Copy]) -> str:
+def unique_reference(group: Sequence[Copy], copies: Sequence[Copy]) -> str:
     """Return a reference that identifies the image *group* unambiguously among *copies*."""
     image = group[0].image
     rivals = {

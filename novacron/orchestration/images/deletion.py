@@ -14,14 +14,14 @@ from typing import Final
 
 import trio
 
-from novacron.cluster.state.errors import StateAwayError, StateError
+from novacron.cluster.state.errors import StateError, StateUnavailableError
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.images.catalog import Copy, ImageCatalog
 from novacron.orchestration.images.reconciler import ImageReconciler
 from novacron.orchestration.images.records import ImageFile
-from novacron.orchestration.images.survey import Found, ImageSurvey, User
+from novacron.orchestration.images.survey import ImageSurvey, ImageUser, SurveyResult
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import OfImage, OfVm
@@ -34,8 +34,8 @@ from novacron.vm.storage.pools import Pools
 
 HOLD_SECONDS: Final = 60.0
 """A hold expires, because the deleting node may fail."""
-ANSWER_TIMEOUT_SECONDS: Final = 8.0
-ABSENT_TIMEOUT_SECONDS: Final = 0.5
+RESPONSE_TIMEOUT_SECONDS: Final = 8.0
+DISCONNECTED_TIMEOUT_SECONDS: Final = 0.5
 
 
 class ImagesRequest(PeerMessage):
@@ -76,7 +76,7 @@ class ImageDeletion:
         HOLD.serve(peers, self._hold)
         RELEASE.serve(peers, self._release)
 
-    async def delete_here(self, reference: str, principal: Principal) -> JsonObject:
+    async def delete_local(self, reference: str, principal: Principal) -> JsonObject:
         """Delete this node's copy of an image; in a shared pool, that deletes it for all nodes."""
         image = self._inventory.image(reference)
         file = self._catalog.file(image)
@@ -86,27 +86,29 @@ class ImageDeletion:
         alone = not (self._catalog.is_connecting and self._peers.all())
         if not shared or (self._catalog.collections is None and alone):
             return await self._local.delete(image.id)
-        found = await self._survey.ask(principal)
+        found = await self._survey.collect(principal)
         if copies := [copy for copy in found.copies if copy.image.id == image.id]:
             await self._delete(copies, found, principal)
         return {"deleted": image.id}
 
     async def delete_everywhere(self, reference: str, principal: Principal) -> JsonObject:
         """Delete an image on all nodes. Raises NovaCronError: unknown, in use, or no quorum."""
-        found = await self._survey.ask(principal)
+        found = await self._survey.collect(principal)
         copies = self._survey.group(reference, found)
         only_here = all(copy.node == self._catalog.own and not copy.shared for copy in copies)
         if self._catalog.collections is None and not self._peers.all():
             return await self._local.delete(copies[0].image.id)
         try:
             await self._delete(copies, found, principal)
-        except StateAwayError:
+        except StateUnavailableError:
             if not only_here:
                 raise
             await self._local.delete(copies[0].image.id)
         return {"deleted": copies[0].image.id}
 
-    async def _delete(self, copies: Sequence[Copy], found: Found, principal: Principal) -> None:
+    async def _delete(
+        self, copies: Sequence[Copy], found: SurveyResult, principal: Principal
+    ) -> None:
         image, own = copies[0].image, self._catalog.own
         for copy in copies:
             if copy.node == own and (here := self._inventory.images.get(copy.image.id)):
@@ -114,7 +116,7 @@ class ImageDeletion:
         try:
             await self._catalog.read(image.sha256)
         except StateError as exc:
-            raise StateAwayError(
+            raise StateUnavailableError(
                 f"cannot delete image {image.name} from the cluster",
                 why=f"a cluster-wide deletion needs a quorum: {exc}",
                 remedy="retry later, or use --node NODE to delete one node's copy outside shared pools",
@@ -123,9 +125,9 @@ class ImageDeletion:
         nodes = [own, *self._peers.all()]
         held: dict[Node, UsersResponse] = {}
         try:
-            held = await self._ask_each(HOLD, nodes, request)
+            held = await self._call_each(HOLD, nodes, request)
             silent = [node for node in nodes[1:] if node not in held]
-            older = [node for node in silent if not self._catalog.publishes(node.id)]
+            older = [node for node in silent if not self._catalog.has_published(node.id)]
             asked = {node.id for node in held}
             users = [
                 user
@@ -133,26 +135,26 @@ class ImageDeletion:
                 if user.recoverable or user.node.id not in asked
             ]
             for node in older:
-                users += await self._users_on_older(node, copies, found, principal)
-            _refuse(image, held, users)
+                users += await self._users_on_old_node(node, copies, found, principal)
+            _check_unused(image, held, users)
             for copy in copies:
                 if copy.node in older:
-                    await self._delete_on_older(copy, principal)
+                    await self._delete_on_old_node(copy, principal)
             marked = [copy for copy in copies if copy.node not in older]
-            await self._catalog.change(image.sha256, partial(self._mark, marked))
+            await self._catalog.change(image.sha256, partial(self._mark_deleting, marked))
         finally:
             with trio.CancelScope(shield=True):
-                released = await self._ask_each(RELEASE, list(held), request)
-        _refuse(image, released, ())
+                released = await self._call_each(RELEASE, list(held), request)
+        _check_unused(image, released, ())
 
-    def _mark(self, copies: Sequence[Copy], files: dict[str, ImageFile]) -> None:
+    def _mark_deleting(self, copies: Sequence[Copy], files: dict[str, ImageFile]) -> None:
         for image, node, importer, _ in copies:
             file = files.get(image.id) or ImageFile(image=image, importer=importer, nodes={})
             # A node that mounts the pool may have adopted it without a quorum.
-            nodes = file.nodes | {node.id: node.name} | self._catalog.mounters(file.pool_id)
+            nodes = file.nodes | {node.id: node.name} | self._catalog.nodes_with_pool(file.pool_id)
             files[image.id] = file.changed(state="deleting", nodes=nodes)
 
-    async def _ask_each(
+    async def _call_each(
         self,
         call: PeerCall[ImagesRequest, UsersResponse],
         nodes: Sequence[Node],
@@ -160,7 +162,7 @@ class ImageDeletion:
     ) -> dict[Node, UsersResponse]:
         """Call all *nodes* concurrently, and return the responses of those that respond."""
         responses: dict[Node, UsersResponse] = {}
-        seen = self._peers.sees()
+        seen = self._peers.round_trips()
 
         async def ask(node: Node) -> None:
             with contextlib.suppress(NovaCronError):
@@ -168,8 +170,10 @@ class ImageDeletion:
                     serve = self._hold if call is HOLD else self._release
                     responses[node] = await serve(node.id, request)
                     return
-                patience = ANSWER_TIMEOUT_SECONDS if node.id in seen else ABSENT_TIMEOUT_SECONDS
-                with trio.move_on_after(patience):
+                timeout_seconds = (
+                    RESPONSE_TIMEOUT_SECONDS if node.id in seen else DISCONNECTED_TIMEOUT_SECONDS
+                )
+                with trio.move_on_after(timeout_seconds):
                     responses[node] = await call.call(self._peers, node.id, request)
 
         async with trio.open_nursery() as nursery:
@@ -179,9 +183,9 @@ class ImageDeletion:
 
     # --- Nodes of an older release -----------------------------------------------------------------
 
-    async def _users_on_older(
-        self, node: Node, copies: Sequence[Copy], found: Found, principal: Principal
-    ) -> list[User]:
+    async def _users_on_old_node(
+        self, node: Node, copies: Sequence[Copy], found: SurveyResult, principal: Principal
+    ) -> list[ImageUser]:
         """Return an older node's VMs that use a shared image, whose record it may lack."""
         shared = {copy.image.id for copy in copies if copy.shared}
         if not shared and all(copy.node != node for copy in copies):
@@ -193,18 +197,22 @@ class ImageDeletion:
                 remedy=f"start that node, or remove it: novacron node remove {node.name}",
             )
         users = []
-        listing = await self._forwarder.ask(node, "vm.list", Empty(), principal) if shared else {}
+        listing = (
+            await self._forwarder.forward(node, "vm.list", Empty(), principal) if shared else {}
+        )
         for listed in listing.get("vms", ()):
             with contextlib.suppress(VmNotFoundError):
-                vm = await self._forwarder.ask(node, "vm.read", OfVm(vm=listed["id"]), principal)
+                vm = await self._forwarder.forward(
+                    node, "vm.read", OfVm(vm=listed["id"]), principal
+                )
                 if shared & {vm["kernel"], vm["initrd"], *(disk["image"] for disk in vm["disks"])}:
-                    users.append(User(vm["name"], node))
+                    users.append(ImageUser(vm["name"], node))
         return users
 
-    async def _delete_on_older(self, copy: Copy, principal: Principal) -> None:
+    async def _delete_on_old_node(self, copy: Copy, principal: Principal) -> None:
         with contextlib.suppress(VmNotFoundError):
             request = OfImage(image=copy.image.id)
-            await self._forwarder.ask(copy.node, "image.delete", request, principal)
+            await self._forwarder.forward(copy.node, "image.delete", request, principal)
 
     # --- For the deleting node ---------------------------------------------------------------------
 
@@ -228,8 +236,13 @@ class ImageDeletion:
         return UsersResponse(users=tuple(users))
 
 
-def _refuse(image: Image, responses: dict[Node, UsersResponse], others: Sequence[User]) -> None:
-    users = {*others, *(User(name, node) for node, one in responses.items() for name in one.users)}
+def _check_unused(
+    image: Image, responses: dict[Node, UsersResponse], others: Sequence[ImageUser]
+) -> None:
+    users = {
+        *others,
+        *(ImageUser(name, node) for node, one in responses.items() for name in one.users),
+    }
     backing = {user for response in responses.values() for user in response.backing_users}
     if users or backing:
         raise ImageInUseError.of(image.name, sorted(map(str, users)) or sorted(backing))

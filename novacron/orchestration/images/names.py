@@ -19,7 +19,7 @@ from novacron.orchestration.images.catalog import (
     Copy,
     ImageCatalog,
     Listed,
-    contended,
+    contention_error,
 )
 from novacron.orchestration.images.records import (
     IMAGE_NAMES,
@@ -48,20 +48,24 @@ class ClusterImageNames:
     def check(self, name: str, pool: str) -> None:
         for image in self._inventory.images.values():
             if image.name.lower() == name.lower() and not self._is_adopted(image, pool):
-                raise _taken_here(image)
+                raise _local_name_error(image)
 
-    async def imported_already(self, image: Image) -> Image | None:
+    async def find_duplicate(self, image: Image) -> Image | None:
         for known in list(self._inventory.images.values()):
             same = (known.name.lower(), known.sha256, known.kind) == (
                 image.name.lower(),
                 image.sha256,
                 image.kind,
             )
-            if same and self._is_adopted(known, image.pool) and await self._stays(known):
+            if (
+                same
+                and self._is_adopted(known, image.pool)
+                and await self._is_confirmed_ready(known)
+            ):
                 return known
         return None
 
-    async def _stays(self, image: Image) -> bool:
+    async def _is_confirmed_ready(self, image: Image) -> bool:
         """Return whether the cluster state confirms that *image* is not being deleted."""
         try:
             file = (await self._catalog.read(image.sha256)).files.get(image.id)
@@ -76,7 +80,7 @@ class ClusterImageNames:
     @contextlib.asynccontextmanager
     async def claimed(self, image: Image, *, exact: bool) -> AsyncIterator[Image]:
         collections = await self._catalog.connected()
-        listed = await self._catalog.ask_hosts()
+        listed = await self._catalog.query_hosts()
         try:
             for number in count(1):
                 name = image.name if number == 1 else f"{image.name[:58]}-{number}"
@@ -90,17 +94,17 @@ class ClusterImageNames:
                 if not rivals:
                     break
                 if exact:
-                    raise _taken_elsewhere(rivals)
+                    raise _cluster_name_error(rivals)
             yield named
         finally:
             self._catalog.arriving.pop(image.id, None)
-            self._catalog.outdate(image.sha256)
+            self._catalog.mark_outdated(image.sha256)
 
     def _local_conflict(self, image: Image) -> VmConflictError | None:
         """Return an error if another local image has the name of *image*."""
         for known in (*self._inventory.images.values(), *self._catalog.arriving.values()):
             if known.name.lower() == image.name.lower() and known.id != image.id:
-                return _taken_here(known)
+                return _local_name_error(known)
         return None
 
     async def _claim(
@@ -112,7 +116,7 @@ class ClusterImageNames:
                 return await self._commit_claim(collections, image, listed), collections
             except StateError as exc:
                 log.warning("cannot reserve the image name %s in the cluster: %s", image.name, exc)
-        return _rivals(image, self._catalog.copies(listed, importing=True)), None
+        return _conflicting_copies(image, self._catalog.copies(listed, importing=True)), None
 
     async def _commit_claim(
         self, collections: Collections, image: Image, listed: Listed
@@ -130,10 +134,10 @@ class ClusterImageNames:
             if current:
                 # Query after reading the records: an import that finished since the last query is
                 # "ready" there, and would count as deleted because its node did not list it.
-                listed = await self._catalog.ask_hosts()
+                listed = await self._catalog.query_hosts()
             contents = ChainMap({image.sha256: content}, current, dict(view))
             copies = self._catalog.copies(listed, contents=contents, importing=True)
-            if rivals := _rivals(image, copies):
+            if rivals := _conflicting_copies(image, copies):
                 return rivals
             file = self._catalog.new_file(image).changed(state="importing")
             content = content.model_copy(update={"files": content.files | {image.id: file}})
@@ -146,10 +150,10 @@ class ClusterImageNames:
                 within=within,
             ):
                 return ()
-        raise contended()
+        raise contention_error()
 
 
-def _rivals(image: Image, copies: Sequence[Copy]) -> Sequence[Copy]:
+def _conflicting_copies(image: Image, copies: Sequence[Copy]) -> Sequence[Copy]:
     """Return the copies that have the name of *image*, unless one has the same content."""
     named = [
         copy
@@ -159,14 +163,14 @@ def _rivals(image: Image, copies: Sequence[Copy]) -> Sequence[Copy]:
     return () if any(copy.image.sha256 == image.sha256 for copy in named) else named
 
 
-def _taken_here(image: Image) -> VmConflictError:
+def _local_name_error(image: Image) -> VmConflictError:
     return VmConflictError(
         f"image {image.name} already exists",
         remedy=f"choose another name with --name; `novacron image show {image.name}` shows the existing image",
     )
 
 
-def _taken_elsewhere(rivals: Sequence[Copy]) -> VmConflictError:
+def _cluster_name_error(rivals: Sequence[Copy]) -> VmConflictError:
     name, nodes = rivals[0].image.name, ", ".join(sorted({copy.node.name for copy in rivals}))
     return VmConflictError(
         f"image {name} already exists",

@@ -28,7 +28,7 @@ from novacron.orchestration.images.records import (
 from novacron.orchestration.images.uses import ImageUses
 from novacron.orchestration.vms.images import ImageInUseError, Images
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.vm.storage import images
+from novacron.vm.storage.images import store
 from novacron.vm.storage.pools import Pool, Pools
 
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.orchestration")
 
 FIRST_RETRY_SECONDS: Final = 1.0
-LONGEST_RETRY_SECONDS: Final = 8.0
+MAX_RETRY_SECONDS: Final = 8.0
 
 
 class ImageReconciler:
@@ -59,24 +59,24 @@ class ImageReconciler:
 
     async def run(self, collections: Collections) -> None:
         catalog = self._catalog
-        collections.subscribe(IMAGES, catalog.outdate)
-        collections.subscribe_reload(catalog.outdate_all)
+        collections.subscribe(IMAGES, catalog.mark_outdated)
+        collections.subscribe_reload(catalog.mark_all_outdated)
         try:
             await collections.synchronized.wait()
-            catalog.outdate_all()
+            catalog.mark_all_outdated()
             delay_seconds = FIRST_RETRY_SECONDS
             while True:
                 if failed := await self._reconcile_each(await catalog.take_outdated()):
                     await trio.sleep(delay_seconds)
-                    delay_seconds = min(LONGEST_RETRY_SECONDS, 2 * delay_seconds)
-                    catalog.outdate(*failed)
+                    delay_seconds = min(MAX_RETRY_SECONDS, 2 * delay_seconds)
+                    catalog.mark_outdated(*failed)
                 else:
                     delay_seconds = FIRST_RETRY_SECONDS
                     # Last: from then on other nodes rely on the published images alone.
                     self._publish_pools(collections)
         finally:
-            collections.unsubscribe(catalog.outdate)
-            collections.unsubscribe(catalog.outdate_all)
+            collections.unsubscribe(catalog.mark_outdated)
+            collections.unsubscribe(catalog.mark_all_outdated)
 
     async def _reconcile_each(self, hashes: set[str]) -> set[str]:
         """Reconcile each image, and return the checksums to retry once there is a quorum."""
@@ -143,11 +143,11 @@ class ImageReconciler:
             if own.id not in file.nodes or id in self._inventory.images:
                 continue
             # A node that has lost its records adopts a shared image again.
-            gone = file.state == "importing" or (file.state == "ready" and not file.pool_id)
-            if gone and id not in self._catalog.arriving:
-                self._leave(id, files)
+            stale = file.state == "importing" or (file.state == "ready" and not file.pool_id)
+            if stale and id not in self._catalog.arriving:
+                self._unregister(id, files)
 
-    def _leave(self, id: str, files: dict[str, ImageFile]) -> None:
+    def _unregister(self, id: str, files: dict[str, ImageFile]) -> None:
         if file := files.get(id):
             nodes = {
                 node: name for node, name in file.nodes.items() if node != self._catalog.own.id
@@ -175,9 +175,9 @@ class ImageReconciler:
         id, arriving = file.image.id, self._catalog.arriving
         if not file.pool_id or id in self._inventory.images:
             return
-        pool = await self._mounted(file.pool_id)
+        pool = await self._find_mounted_pool(file.pool_id)
         if pool is None or not await self._pools.in_thread(
-            pool, partial(images.has_file, file.image)
+            pool, partial(store.has_file, file.image)
         ):
             return
         with trio.CancelScope(shield=True):
@@ -194,13 +194,13 @@ class ImageReconciler:
                 finally:
                     del arriving[id]
 
-    async def _mounted(self, pool_id: str) -> Pool | None:
+    async def _find_mounted_pool(self, pool_id: str) -> Pool | None:
         for pool in self._pools.all():
             # The importing node may have just initialised the pool.
             if pool.shared and self._pools.status(pool).state == "new":
                 await self._pools.refresh(pool)
         found = self._catalog.shared_pool(pool_id)
-        return None if found is None or self._pools.absent([found.name]) else found
+        return None if found is None or self._pools.absence_error([found.name]) else found
 
     # --- Deleting --------------------------------------------------------------------------------
 
@@ -216,7 +216,7 @@ class ImageReconciler:
                 # A VM was taken over after this node had released the image.
                 raise ImageInUseError.of(file.image.name, users)
             if own in file.nodes:
-                left = await self._catalog.change(sha256, partial(self._leave, id))
+                left = await self._catalog.change(sha256, partial(self._unregister, id))
                 if id not in left.files:
                     return []
                 file = left.files[id]
@@ -225,7 +225,7 @@ class ImageReconciler:
                 await self._remove(file)
         except ImageInUseError as exc:
             log.warning("image deletion cancelled: %s", exc.what)
-            await self._catalog.change(sha256, partial(self._restore, id))
+            await self._catalog.change(sha256, partial(self._cancel_deletion, id))
             return list(exc.users)
         return []
 
@@ -235,16 +235,16 @@ class ImageReconciler:
         def forget(files: dict[str, ImageFile]) -> None:
             files.pop(file.image.id, None)
 
-        if pool := await self._mounted(file.pool_id):
+        if pool := await self._find_mounted_pool(file.pool_id):
             image = file.image.model_copy(update={"pool": pool.name})
             async with self._pools.changing(pool):
                 users = [use.user for use in self._uses.recoverable() if image.id in use.images]
                 if users := users or list(await self._local.backing_users(image)):
                     raise ImageInUseError.of(image.name, users)
-                await images.remove(pool, image.id)
+                await store.remove(pool, image.id)
             await self._catalog.change(image.sha256, forget)
 
-    def _restore(self, id: str, files: dict[str, ImageFile]) -> None:
+    def _cancel_deletion(self, id: str, files: dict[str, ImageFile]) -> None:
         if file := files.get(id):
             own = self._catalog.own
             files[id] = file.changed(state="ready", nodes=file.nodes | {own.id: own.name})

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.orchestration.events import Events
 from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.images.catalog import ImageCatalog
 from novacron.orchestration.images.deletion import ImageDeletion
@@ -17,6 +16,7 @@ from novacron.orchestration.images.uses import VM, ImageUses
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.vms.images import Images
 from novacron.orchestration.vms.inventory import Inventory, images_of
+from novacron.tasks.events import Events
 from novacron.vm.storage.pools import Pools
 
 if TYPE_CHECKING:
@@ -58,35 +58,35 @@ class ClusterImages:
                 nursery.start_soon(self._follow_events, position)
                 while True:
                     await self._pools.wait_changed()
-                    self.catalog.outdate_all()
+                    self.catalog.mark_all_outdated()
         finally:
             self._uses.stop(collections)
 
     async def _follow_events(self, position: int) -> None:
         while True:
-            await self._events.wait_past(position)
+            await self._events.wait_after(position)
             if self._events.lost(position):
                 self._uses.publish_all()
-                self.catalog.outdate_all()
+                self.catalog.mark_all_outdated()
             for event in self._events.since(position, "vm,image", None):
                 if event.kind == "vm":
                     self._uses.changed(VM, event.subject)
                     # A VM that was taken over cancels the deletion of an image that was released here.
-                    if vm := self._inventory.machines.get(event.subject):
+                    if vm := self._inventory.vms.get(event.subject):
                         for id in filter(None, images_of(vm)):
                             if id not in self._inventory.images:
                                 self._outdate_file(id)
                 elif image := self._inventory.images.get(event.subject):
-                    self.catalog.outdate(image.sha256)
+                    self.catalog.mark_outdated(image.sha256)
                 else:
                     self._outdate_file(event.subject)
             position = self._events.number - 1
 
     def _outdate_file(self, image_id: str) -> None:
         contents = self.catalog.view(IMAGES).items()
-        self.catalog.outdate(*(key for key, one in contents if image_id in one.files))
+        self.catalog.mark_outdated(*(key for key, one in contents if image_id in one.files))
 
     def pool_nodes(self, pool_id: str | None) -> list[str]:
         """Return the names of the nodes, including this one, that mount the pool *pool_id*."""
         own = self.catalog.own
-        return sorted((self.catalog.mounters(pool_id or "") | {own.id: own.name}).values())
+        return sorted((self.catalog.nodes_with_pool(pool_id or "") | {own.id: own.name}).values())

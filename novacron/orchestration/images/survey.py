@@ -8,7 +8,13 @@ from pydantic import ValidationError
 
 from novacron.component import JsonObject
 from novacron.orchestration.hosts.forwarder import Forwarder
-from novacron.orchestration.images.catalog import Copy, ImageCatalog, grouped, qualified, resolve
+from novacron.orchestration.images.catalog import (
+    Copy,
+    ImageCatalog,
+    group_copies,
+    resolve,
+    unique_reference,
+)
 from novacron.orchestration.images.uses import VM, ImageUses
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import ListImages
@@ -19,7 +25,7 @@ from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import Image
 
 
-class User(Record):
+class ImageUser(Record):
     name: str
     node: Node
     is_vm: bool = True
@@ -30,14 +36,14 @@ class User(Record):
         return f"{self.name} ({'recoverable from ' * self.recoverable}{self.node.name})"
 
 
-class Found(Record):
+class SurveyResult(Record):
     copies: Sequence[Copy]
-    users: Mapping[str, set[User]]
+    users: Mapping[str, set[ImageUser]]
     """By image id."""
     answered: set[str]
     """The ids of the other nodes that have listed their images."""
 
-    def users_of(self, copies: Sequence[Copy]) -> list[User]:
+    def users_of(self, copies: Sequence[Copy]) -> list[ImageUser]:
         return sorted({user for copy in copies for user in self.users.get(copy.image.id, ())})
 
 
@@ -50,35 +56,42 @@ class ImageSurvey:
         self._uses = uses
         self._forwarder = forwarder
 
-    async def ask(self, principal: Principal) -> Found:
+    async def collect(self, principal: Principal) -> SurveyResult:
         """Query all nodes for their images and the images' users."""
         await self._catalog.connected()
         listed: dict[Node, list[Image]] = {}
-        users: dict[str, set[User]] = {}
-        for node, answer in await self._forwarder.ask_each("image.list", ListImages(), principal):
+        users: dict[str, set[ImageUser]] = {}
+        for node, response in await self._forwarder.broadcast(
+            "image.list", ListImages(), principal
+        ):
             try:
-                images = [Image.model_validate(one | {"file": ""}) for one in answer["images"]]
+                images = [Image.model_validate(one | {"file": ""}) for one in response["images"]]
             except ValidationError:
                 continue  # A later release with a new kind of image.
             listed[node] = images
-            for one in answer["images"]:
-                users.setdefault(one["id"], set()).update(User(vm, node) for vm in one["used_by"])
+            for one in response["images"]:
+                users.setdefault(one["id"], set()).update(
+                    ImageUser(vm, node) for vm in one["used_by"]
+                )
         known = {(node.id, image.id) for node, images in listed.items() for image in images}
-        for key, use in self._uses.everywhere().items():
-            user = User(use.user, Node(use.node, use.node_name), key.startswith(f"{VM}/"))
+        for key, use in self._uses.all_uses().items():
+            user = ImageUser(use.user, Node(use.node, use.node_name), key.startswith(f"{VM}/"))
             for id in use.images:
                 if not user.is_vm or (use.node, id) not in known:
                     users.setdefault(id, set()).add(user)
         answered = {node.id for node in listed}
         silent = self._catalog.members() - answered - {self._catalog.own.id}
-        for uses, lost in ((self._uses.recoverable(), True), (self._uses.of_silent(silent), False)):
+        for uses, lost in (
+            (self._uses.recoverable(), True),
+            (self._uses.of_unreachable(silent), False),
+        ):
             for use in uses:
-                user = User(use.user, Node(use.node, use.node_name), recoverable=lost)
+                user = ImageUser(use.user, Node(use.node, use.node_name), recoverable=lost)
                 for id in use.images:
                     users.setdefault(id, set()).add(user)
-        return Found(self._catalog.copies(listed), users, answered)
+        return SurveyResult(self._catalog.copies(listed), users, answered)
 
-    def group(self, reference: str, found: Found) -> list[Copy]:
+    def group(self, reference: str, found: SurveyResult) -> list[Copy]:
         """Return all copies of the image *reference*. Raises VmNotFoundError, VmInvalidError."""
         try:
             meant = resolve(reference, found.copies)
@@ -88,24 +101,24 @@ class ImageSurvey:
             if reference.lower() not in names:
                 raise
             meant = resolve(names[reference.lower()], found.copies)
-        return next(group for group in grouped(found.copies) if meant[0] in group)
+        return next(group for group in group_copies(found.copies) if meant[0] in group)
 
     async def list_all(self, request: ListImages, principal: Principal) -> JsonObject:
-        found = await self.ask(principal)
+        found = await self.collect(principal)
         return {
             "images": [
                 self._view(group, found)
-                for group in grouped(found.copies)
+                for group in group_copies(found.copies)
                 if request.kind in (None, group[0].image.kind)
                 and request.sha256 in (None, group[0].image.sha256)
             ]
         }
 
     async def view(self, reference: str, principal: Principal) -> JsonObject:
-        found = await self.ask(principal)
+        found = await self.collect(principal)
         return self._view(self.group(reference, found), found)
 
-    def _view(self, group: Sequence[Copy], found: Found) -> JsonObject:
+    def _view(self, group: Sequence[Copy], found: SurveyResult) -> JsonObject:
         users, members = found.users_of(group), self._catalog.members()
         files: dict[str, JsonObject] = {}
         for copy in group:
@@ -121,7 +134,7 @@ class ImageSurvey:
         # A copy known only from a host report lacks the details.
         image = next((copy.image for copy in group if copy.image.pool), group[0].image)
         return image.model_dump(exclude={"file"}) | {
-            "reference": qualified(group, found.copies),
+            "reference": unique_reference(group, found.copies),
             "nodes": sorted({name for file in files.values() for name in file["nodes"]}),
             "copies": list(files.values()),
             "used_by": sorted({user.name for user in users if user.is_vm}),

@@ -54,7 +54,7 @@ class ImageUses:
         trash.on_change.append(partial(self.changed, TRASH))
         replicas.on_change.append(partial(self.changed, REPLICA))
 
-    def everywhere(self) -> dict[str, ImageUse]:
+    def all_uses(self) -> dict[str, ImageUse]:
         """Return all image uses by key: this node's current ones, and others' as published."""
         own, members = self._catalog.own.id, self._catalog.members()
         others = {
@@ -69,7 +69,7 @@ class ImageUses:
         members = self._catalog.members()
         return self._in_vm_catalog(lambda record: record.missing or record.node not in members)
 
-    def of_silent(self, nodes: set[str]) -> list[ImageUse]:
+    def of_unreachable(self, nodes: set[str]) -> list[ImageUse]:
         """Return the image uses of the VMs on unreachable *nodes* that another node can take over.
 
         Their use records may be missing: a migration's destination deletes its own if the source
@@ -77,10 +77,10 @@ class ImageUses:
         """
         return self._in_vm_catalog(lambda record: record.node in nodes and not record.missing)
 
-    def _in_vm_catalog(self, wanted: Callable[[VmRecord], bool]) -> list[ImageUse]:
+    def _in_vm_catalog(self, matches: Callable[[VmRecord], bool]) -> list[ImageUse]:
         found = []
         for record in self._catalog.view(VMS).values():
-            if wanted(record) and not record.obstacle:
+            if matches(record) and not record.obstacle:
                 # Search the text, which also works for the spec of a later release.
                 images = tuple(_ID.findall(json.dumps(record.spec)))
                 found.append(
@@ -95,7 +95,7 @@ class ImageUses:
 
     def _keys(self) -> list[str]:
         return [
-            *(self._key(VM, id) for id in self._inventory.machines),
+            *(self._key(VM, id) for id in self._inventory.vms),
             *(self._key(TRASH, id) for id in self._trash.folders),
             *(self._key(REPLICA, id) for id in self._replicas.ids()),
         ]
@@ -106,7 +106,7 @@ class ImageUses:
     def _use(self, key: str) -> ImageUse | None:
         kind, id, *_ = key.split("/")
         user, ids = "", set[str | None]()
-        if kind == VM and (vm := self._inventory.machines.get(id)):
+        if kind == VM and (vm := self._inventory.vms.get(id)):
             user, ids = vm.name, images_of(vm)
         elif kind == TRASH and (folder := self._trash.folders.get(id)) and folder.vm:
             entries = ", ".join(entry.id[:8] for entry in entries_of_folder(folder))

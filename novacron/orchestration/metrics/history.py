@@ -32,12 +32,12 @@ class _Series:
 
     def add(self, step: int, value: float) -> None:
         if step != self.last:
-            self.means, self.last, self.samples = self.until(step), step, 0
+            self.means, self.last, self.samples = self.shifted_to(step), step, 0
         before = self.means[-1] if self.samples else 0.0
         self.samples += 1
         self.means[-1] = before + (value - before) / self.samples
 
-    def until(self, step: int) -> array[float]:
+    def shifted_to(self, step: int) -> array[float]:
         shift = min(abs(step - self.last), len(self.means))
         if step < self.last:  # The clock was set back.
             return _GAP * shift + self.means[:-shift]
@@ -45,10 +45,10 @@ class _Series:
 
     def fill_gaps(self, other: _Series) -> None:
         if other.last > self.last:
-            self.means, self.last, self.samples = self.until(other.last), other.last, 0
+            self.means, self.last, self.samples = self.shifted_to(other.last), other.last, 0
         if math.isnan(self.means[-1]):
             self.samples = other.samples if other.last == self.last else 0
-        pairs = zip(self.means, other.until(self.last), strict=True)
+        pairs = zip(self.means, other.shifted_to(self.last), strict=True)
         self.means = array("f", (theirs if math.isnan(own) else own for own, theirs in pairs))
 
 
@@ -67,7 +67,9 @@ class History:
         seconds, steps = SPANS[span]
         last = int(now // seconds)
         never = _Series(_GAP * steps)
-        columns = [self._series.get((subject, name, span), never).until(last) for name in FIGURES]
+        columns = [
+            self._series.get((subject, name, span), never).shifted_to(last) for name in FIGURES
+        ]
         samples = []
         for step, row in enumerate(zip(*columns, strict=True), last - steps + 1):
             if not all(map(math.isnan, row)):

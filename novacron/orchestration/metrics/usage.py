@@ -19,13 +19,13 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.metrics.history import HOST, History
 from novacron.orchestration.vms.power import Power
 from novacron.vm.errors import VmError
-from novacron.vm.qemu.guest import BEAT_DEADLINE, Guest
+from novacron.vm.qemu.guest import HEARTBEAT_TIMEOUT_SECONDS, Guest
 
 log = logging.getLogger("novacron.orchestration")
 
-INTERVAL = 15.0
+SAMPLE_INTERVAL_SECONDS = 15.0
 """Matches the usual Prometheus scrape interval."""
-SAVE_EVERY = 40
+SAMPLES_PER_SAVE = 40
 
 _running = observe.Gauge("novacron_vm_running", "VMs running on this node.")
 _cpu = observe.Counter(
@@ -55,7 +55,7 @@ _restarts = observe.Gauge(
 )
 
 _COUNTERS = {"cpu": _cpu, "read": _read, "written": _written, "received": _received, "sent": _sent}
-_OF_QEMU = ("cpu", "read", "written")
+_QEMU_COUNTERS = ("cpu", "read", "written")
 """These restart at zero in each QEMU. The guest counts the others, also across a migration."""
 
 Reading = tuple[float, float]
@@ -82,10 +82,10 @@ class Usage:
         await self._load()
         for number in itertools.count(1):
             await self.sample_vms()
-            await trio.sleep(INTERVAL)
+            await trio.sleep(SAMPLE_INTERVAL_SECONDS)
             await self._sample_host()
             self._unsaved = True
-            if number % SAVE_EVERY == 0:
+            if number % SAMPLES_PER_SAVE == 0:
                 await self.save()
 
     async def _load(self) -> None:
@@ -106,7 +106,7 @@ class Usage:
         _running.set(len(self._power.guests))
         # A migration's destination QEMU would show a second series that starts at zero.
         guests = [guest for guest in self._power.guests.values() if self._power.is_in_use(guest)]
-        self._forget({guest.name for guest in guests})
+        self._drop_stopped({guest.name for guest in guests})
         async with trio.open_nursery() as nursery:
             for guest in guests:
                 nursery.start_soon(self._sample, guest)
@@ -129,31 +129,31 @@ class Usage:
 
     # --- Migrations --------------------------------------------------------------------------------
 
-    async def graphs(self, id: str) -> bytes:
+    async def export_history(self, id: str) -> bytes:
         """Serialise one VM's usage history, for :meth:`import_history` on another node."""
         await self._load()
         return self._history.dump(id)
 
-    async def merge_graphs(self, id: str, graphs: bytes) -> None:
+    async def import_history(self, id: str, graphs: bytes) -> None:
         """Merge a migrated VM's usage history. Raises ValueError if it is corrupt."""
         await self._load()
         self._history.load(graphs, id)
         self._unsaved = True
         await self.save()
 
-    async def counters(self, guest: Guest) -> tuple[dict[str, float], dict[str, Reading]]:
+    async def export_counters(self, guest: Guest) -> tuple[dict[str, float], dict[str, Reading]]:
         """Return the counters that a migration carries over, without querying the guest agent."""
         fresh: dict[str, float] = {}
         with contextlib.suppress(OSError):
-            fresh["cpu"], _ = await trio.to_thread.run_sync(_process, guest.process.pid)
-        with contextlib.suppress(VmError), trio.move_on_after(BEAT_DEADLINE):
-            await guest.reached(BEAT_DEADLINE)
+            fresh["cpu"], _ = await trio.to_thread.run_sync(_read_process_usage, guest.process.pid)
+        with contextlib.suppress(VmError), trio.move_on_after(HEARTBEAT_TIMEOUT_SECONDS):
+            await guest.wait_connected(HEARTBEAT_TIMEOUT_SECONDS)
             fresh |= await _disk_totals(guest)
-        run, counters, readings = _run(guest), {}, {}
+        run, counters, readings = _run_key(guest), {}, {}
         for what in _COUNTERS:
             counters[what] = self._offset(guest, what)
             last, then = self._last.get((run, what), (0.0, None))
-            if what in _OF_QEMU:
+            if what in _QEMU_COUNTERS:
                 counters[what] += max(last, fresh.get(what, 0.0))
             elif then is not None:
                 readings[what] = last, trio.current_time() - then
@@ -161,19 +161,21 @@ class Usage:
 
     def continue_from(self, guest: Guest, readings: Mapping[str, Reading]) -> None:
         """Seed the counters of a migrated VM from *readings*, so that its graphs have no gap."""
-        at_launch = dict.fromkeys(_OF_QEMU, (0.0, guest.process_seconds))
+        at_launch = dict.fromkeys(_QEMU_COUNTERS, (0.0, guest.process_seconds))
         for what, (total, age_seconds) in {**readings, **at_launch}.items():
-            self._last.setdefault((_run(guest), what), (total, trio.current_time() - age_seconds))
+            self._last.setdefault(
+                (_run_key(guest), what), (total, trio.current_time() - age_seconds)
+            )
 
     # --- Sampling ----------------------------------------------------------------------------------
 
     async def _sample_host(self) -> None:
         # Where /proc hides the disks, psutil raises a kind of RuntimeError.
         with contextlib.suppress(OSError, RuntimeError, ValueError):
-            memory, totals = await trio.to_thread.run_sync(_host)
+            memory, totals = await trio.to_thread.run_sync(_read_host_usage)
             self._history.add(HOST, "memory_bytes", memory, time.time())
             for what, total in totals.items():
-                self._advance(HOST, HOST, what, total)
+                self._record_total(HOST, HOST, what, total)
 
     async def _sample(self, guest: Guest) -> None:
         with contained("sample the usage of a VM", guest.name):
@@ -181,37 +183,39 @@ class Usage:
 
     async def _sample_vm(self, guest: Guest) -> None:
         with contextlib.suppress(OSError):
-            seconds, resident = await trio.to_thread.run_sync(_process, guest.process.pid)
-            self._count(guest, "cpu", seconds)
+            seconds, resident = await trio.to_thread.run_sync(
+                _read_process_usage, guest.process.pid
+            )
+            self._record_vm_total(guest, "cpu", seconds)
             _memory.set(resident, guest.name)
             self._history.add(guest.id, "memory_bytes", resident, time.time())
         _restarts.set(self._power.restarts.get(guest.id, 0), guest.name)
         with contextlib.suppress(VmError):
             for what, total in (await _disk_totals(guest)).items():
-                self._count(guest, what, total)
+                self._record_vm_total(guest, what, total)
         with contextlib.suppress(VmError):
-            await self._ask_agent(guest)
+            await self._sample_network(guest)
         # Even if only a reading from before a migration is known, as for a paused guest.
         for what, counter in _COUNTERS.items():
-            if last := self._last.get((_run(guest), what)):
+            if last := self._last.get((_run_key(guest), what)):
                 counter.values[(guest.name,)] = self._offset(guest, what) + last[0]
 
-    async def _ask_agent(self, guest: Guest) -> None:
+    async def _sample_network(self, guest: Guest) -> None:
         interfaces = await guest.agent.interfaces()
-        self._count(guest, "received", sum(one.received for one in interfaces))
-        self._count(guest, "sent", sum(one.sent for one in interfaces))
+        self._record_vm_total(guest, "received", sum(one.received for one in interfaces))
+        self._record_vm_total(guest, "sent", sum(one.sent for one in interfaces))
         if guest.bridged:
             guest.addresses = [address for one in interfaces for address in one.addresses]
 
-    def _count(self, guest: Guest, what: str, total: float) -> None:
-        self._advance(guest.id, _run(guest), what, total)
+    def _record_vm_total(self, guest: Guest, what: str, total: float) -> None:
+        self._record_total(guest.id, _run_key(guest), what, total)
 
     def _offset(self, guest: Guest, what: str) -> float:
         """Return how far a counter is ahead of the total that QEMU or the guest reports."""
         carried = (guest.carried_counters or {}).get(what, 0.0)
-        return carried + self._before_resets.get((_run(guest), what), 0.0)
+        return carried + self._before_resets.get((_run_key(guest), what), 0.0)
 
-    def _advance(self, subject: str, run: str, what: str, total: float) -> None:
+    def _record_total(self, subject: str, run: str, what: str, total: float) -> None:
         """Record the rate since the last sample; a total that decreased was reset."""
         now = trio.current_time()
         last, then = self._last.get((run, what), (0.0, now))
@@ -222,19 +226,19 @@ class Usage:
             figure, scale = ("cpu_percent", 100) if what == "cpu" else (f"{what}_bps", 1)
             self._history.add(subject, figure, scale * (total - last) / (now - then), time.time())
 
-    def _forget(self, running: set[str]) -> None:
+    def _drop_stopped(self, running: set[str]) -> None:
         """Remove the metrics of VMs that are not running; their counters restart with them."""
         for name in self._shown - running:
             for family in (_cpu, _memory, _read, _written, _received, _sent, _restarts):
                 family.values.pop((name,), None)
         self._shown = running
-        alive = {HOST, *map(_run, self._power.guests.values())}
+        alive = {HOST, *map(_run_key, self._power.guests.values())}
         for key in [key for key in self._last if key[0] not in alive]:
             del self._last[key]
             self._before_resets.pop(key, None)
 
 
-def _run(guest: Guest) -> str:
+def _run_key(guest: Guest) -> str:
     return f"{guest.id}:{guest.process.pid}"
 
 
@@ -246,7 +250,7 @@ async def _disk_totals(guest: Guest) -> dict[str, float]:
     }
 
 
-def _host() -> tuple[int, dict[str, float]]:
+def _read_host_usage() -> tuple[int, dict[str, float]]:
     """Return the host's used memory in bytes, and its CPU, disk and network totals since boot."""
     import psutil
 
@@ -257,14 +261,14 @@ def _host() -> tuple[int, dict[str, float]]:
         if os.path.exists(f"/sys/block/{name}/device"):
             totals["read"] = totals.get("read", 0) + disk.read_bytes
             totals["written"] = totals.get("written", 0) + disk.write_bytes
-    for name, card in psutil.net_io_counters(pernic=True).items():
+    for name, nic in psutil.net_io_counters(pernic=True).items():
         if os.path.exists(f"/sys/class/net/{name}/device"):
-            totals["received"] = totals.get("received", 0) + card.bytes_recv
-            totals["sent"] = totals.get("sent", 0) + card.bytes_sent
+            totals["received"] = totals.get("received", 0) + nic.bytes_recv
+            totals["sent"] = totals.get("sent", 0) + nic.bytes_sent
     return memory.total - memory.available, totals
 
 
-def _process(pid: int) -> tuple[float, int]:
+def _read_process_usage(pid: int) -> tuple[float, int]:
     """Return a process's CPU time in seconds and resident memory in bytes."""
     text = Path(f"/proc/{pid}/stat").read_bytes()
     fields = text[text.rindex(b")") + 2 :].split()

@@ -11,7 +11,7 @@ from novacron.vm.devices.registry import drive_of, required_images
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.spec import Disk, Hardware, Image, Snapshot, Vm
 from novacron.vm.storage import volumes
-from novacron.vm.storage.images import image_file
+from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import LOCAL, Pool
 from novacron.vm.storage.transfer import SnapshotFile
 
@@ -28,39 +28,39 @@ class Adaptation:
         self.declared = {pool.name for pool in pools if pool.shared and pool.name in offer.shared}
         """The pools that both configurations declare shared."""
         proven = offer.same_storage
-        self.stays = {name: name for name in self.declared} if proven is None else proven
+        self.shared_pools = {name: name for name in self.declared} if proven is None else proven
         by_id = {image.id: image for image in images}
         known = {(image.kind, image.sha256): image for image in by_id.values()}
         # The same id is the same file in a shared pool, which fail-over needs.
-        self._here = {
+        self._local_images = {
             image.id: by_id.get(image.id) or known.get((image.kind, image.sha256))
             for image in offer.images
         }
 
     def pool(self, name: str) -> str:
         """Return the local pool that receives the files of the source's pool *name*."""
-        if name in self.stays:
-            return self.stays[name]
+        if name in self.shared_pools:
+            return self.shared_pools[name]
         # The name may refer to other storage here, which already holds files of this VM.
-        return name if name in self._pools and name not in self.stays.values() else LOCAL
+        return name if name in self._pools and name not in self.shared_pools.values() else LOCAL
 
     def image(self, id: str | None) -> Image | None:
         """Return the local equivalent of the source's image with that id."""
-        return self._here.get(id) if id else None
+        return self._local_images.get(id) if id else None
 
-    def missing(self) -> list[Image]:
+    def missing_images(self) -> list[Image]:
         """Return the images that the VM requires and this node lacks."""
-        machine = self._offer.machine
-        needed: set[str | None] = {file.image for file in self.files()}
-        for one in (machine, *(one.hardware for one in machine.snapshots)):
+        vm = self._offer.machine
+        needed: set[str | None] = {file.image for file in self.snapshot_files()}
+        for one in (vm, *(one.hardware for one in vm.snapshots)):
             if one is not None:
                 needed |= required_images(one)
         images = self._offer.images
-        return [one for one in images if one.id in needed and self._here[one.id] is None]
+        return [one for one in images if one.id in needed and self._local_images[one.id] is None]
 
-    def files(self) -> list[SnapshotFile]:
+    def snapshot_files(self) -> list[SnapshotFile]:
         """Return the snapshot files to copy. Raises VmUnavailableError if their names collide."""
-        found = [file for file in self._offer.files if file.pool not in self.stays]
+        found = [file for file in self._offer.files if file.pool not in self.shared_pools]
         places = Counter((self.pool(file.pool), file.file) for file in found)
         for file in found:
             if places[self.pool(file.pool), file.file] > 1 and self.pool(file.pool) != file.pool:
@@ -74,56 +74,56 @@ class Adaptation:
 
     def disk_bytes(self) -> dict[str, int]:
         """Return the bytes to receive per disk id, excluding disks in shared pools."""
-        here = {disk.id: disk for disk in self.machine().disks}
+        here = {disk.id: disk for disk in self.local_vm().disks}
         sizes = {image.id: image.file_bytes for image in self._offer.images}
         found = {}
         for disk in self._offer.machine.disks:
-            if drive_of(disk).writable and disk.pool not in self.stays:
+            if drive_of(disk).writable and disk.pool not in self.shared_pools:
                 # Without its backing image here, the disk is copied in full.
                 alone = here[disk.id].image is None and disk.id not in self._offer.above
                 below = sizes.get(disk.image or "", 0) if alone else 0
                 found[disk.id] = self._offer.used_bytes.get(disk.id, 0) + below
         return found
 
-    def machine(self) -> Vm:
+    def local_vm(self) -> Vm:
         """Return the VM's spec with this node's pools and images."""
         machine = self._offer.machine
         return machine.model_copy(
-            update=self._changes(machine)
+            update=self._hardware_changes(machine)
             | {
                 "pool": self.pool(machine.pool),
                 "taken": None,
                 "earlier_takeover": machine.last_takeover(),
-                "snapshots": tuple(self._snapshot(one) for one in machine.snapshots),
+                "snapshots": tuple(self._adapt_snapshot(one) for one in machine.snapshots),
             }
         )
 
-    def next_hardware(self, machine: Vm) -> Hardware:
+    def next_hardware(self, vm: Vm) -> Hardware:
         """Return the hardware for the migrated VM's next start, including pending edits."""
         kept = {disk.id for disk in self._offer.next.disks}
         return self._offer.next.model_copy(
             update={
-                "disks": tuple(disk for disk in machine.disks if disk.id in kept),
-                "kernel": machine.kernel,
-                "initrd": machine.initrd,
+                "disks": tuple(disk for disk in vm.disks if disk.id in kept),
+                "kernel": vm.kernel,
+                "initrd": vm.initrd,
             }
         )
 
-    def _snapshot(self, snapshot: Snapshot) -> Snapshot:
+    def _adapt_snapshot(self, snapshot: Snapshot) -> Snapshot:
         if snapshot.hardware is None:
             return snapshot
-        hardware = snapshot.hardware.model_copy(update=self._changes(snapshot.hardware))
+        hardware = snapshot.hardware.model_copy(update=self._hardware_changes(snapshot.hardware))
         return snapshot.model_copy(update={"hardware": hardware})
 
-    def _changes(self, hardware: Hardware) -> dict[str, Any]:
-        changes: dict[str, Any] = {"disks": tuple(map(self._disk, hardware.disks))}
+    def _hardware_changes(self, hardware: Hardware) -> dict[str, Any]:
+        changes: dict[str, Any] = {"disks": tuple(map(self._adapt_disk, hardware.disks))}
         for part in ("kernel", "initrd"):
             if found := self.image(getattr(hardware, part)):
                 changes[part] = found.id
         return changes
 
-    def _disk(self, disk: Disk) -> Disk:
-        if disk.pool in self.stays and disk.kind != "cdrom":
+    def _adapt_disk(self, disk: Disk) -> Disk:
+        if disk.pool in self.shared_pools and disk.kind != "cdrom":
             return disk.model_copy(update={"pool": self.pool(disk.pool)})
         image = self.image(disk.image)
         if disk.kind == "cdrom":
@@ -133,10 +133,10 @@ class Adaptation:
             return disk.model_copy(update={**changes, "image": image.id if image else None})
         changes = {"pool": self.pool(disk.pool)}
         if drive_of(disk).writable:
-            machine = self._offer.machine
-            if not machine.snapshots:
-                changes["file"] = volumes.new_name(machine.id, disk.name, self._offer.move)
-            elif disk.id not in {one.id for one in machine.disks}:
+            vm = self._offer.machine
+            if not vm.snapshots:
+                changes["file"] = volumes.new_name(vm.id, disk.name, self._offer.move)
+            elif disk.id not in {one.id for one in vm.disks}:
                 # Only a snapshot refers to this disk, so its overlays keep their names.
                 return disk.model_copy(update={**changes, "image": image.id if image else None})
             if disk.id not in self._offer.stands_on and disk.id not in self._offer.above:

@@ -41,24 +41,24 @@ from novacron.orchestration.migration.preflight import Preflight
 from novacron.orchestration.migration.receipts import Receipts
 from novacron.orchestration.migration.records import Arrive, EndArrival
 from novacron.orchestration.peers import Peers
-from novacron.orchestration.tasks.queue import ENDED, Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import check_done
 from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.images import Images
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import Provisioner
+from novacron.tasks.queue import ENDED, Task, TaskContext, Tasks
+from novacron.tasks.record import check_done
 from novacron.vm.devices.registry import drive_of
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError, VmUnresponsiveError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.live import live_layers, migration, mirroring
-from novacron.vm.qemu.features import cpu_of
+from novacron.vm.live import migration, mirroring, overlays
+from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm, next_generation
 from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.images import image_file
+from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import LOCAL, Pool, Pools
 
 log = logging.getLogger("novacron.vm")
@@ -81,17 +81,17 @@ class _Arrival:
         self.take_requested, self.taken = trio.Event(), trio.Event()
         self.prepare_response: PrepareResponse | None = None
         self.take_response = TakeResponse()
-        self.goes_on = False
+        self.was_running = False
         """Whether the guest ran when it was handed over, rather than being paused or stopped."""
         self.task = ""
-        self.passage: guest_memory.Passage | None = None
+        self.memory_stream: guest_memory.MemoryTransfer | None = None
         """The stream of the guest's memory, once it has begun."""
         self.images: list[str] = []
         """Source ids of the images that the source has indexed; later, those readable here."""
 
-    def read_pages(self) -> int:
+    def pages_from_images(self) -> int:
         """Return how many guest memory pages were read from local images."""
-        return self.passage.counts().found_pages if self.passage is not None else 0
+        return self.memory_stream.counts().found_pages if self.memory_stream is not None else 0
 
 
 class MigrationDestination:
@@ -119,7 +119,7 @@ class MigrationDestination:
         self._preflight = Preflight(inventory, pools, hypervisor, power, admission)
         self._receipts = Receipts(records)
         self._arrivals: dict[str, _Arrival] = {}
-        tasks.register(Arrive, self._arrive)
+        tasks.register(Arrive, self._receive_vm)
         tasks.register_undo(EndArrival, self._end_arrival, safe_later=True)
         OFFER.serve(peers, self._serve_offer)
         PREPARE.serve(peers, self._serve_prepare)
@@ -130,20 +130,20 @@ class MigrationDestination:
     # --- The source's requests ---------------------------------------------------------------------
 
     async def _serve_offer(self, node: str, offer: Offer) -> OfferResponse:
-        await self._end_earlier(node, offer)
-        adaptation = self._fit(offer)
-        vm = adaptation.machine()
+        await self._abort_stale_attempts(node, offer)
+        adaptation = self._adapt_offer(offer)
+        vm = adaptation.local_vm()
         checks = await self._preflight.run(offer, adaptation)
         if offer.report:
             self._peers.stop_streams(forecast.SERVICE)
-            self._peers.serve_streams(forecast.SERVICE, forecast.serve_rate)
+            self._peers.serve_streams(forecast.SERVICE, forecast.serve_rate_probe)
         elif refusal := next((check.error for check in checks if check.error), None):
             raise refusal
         response = OfferResponse(
             checks=tuple(check.result() for check in checks),
             disk_bytes=sum(adaptation.disk_bytes().values()),
-            missing=tuple(image.id for image in adaptation.missing()),
-            files=tuple((file.pool, file.file) for file in adaptation.files()),
+            missing=tuple(image.id for image in adaptation.missing_images()),
+            files=tuple((file.pool, file.file) for file in adaptation.snapshot_files()),
         )
         if offer.dry_run or offer.report:
             return response
@@ -155,7 +155,7 @@ class MigrationDestination:
             self._tasks,
             offer,
             caller,
-            partial(self._fit, offer),
+            partial(self._adapt_offer, offer),
         )
         arrival = _Arrival(offer, files, node, offer.node_name or node[:8])
         self._arrivals[offer.move] = arrival
@@ -168,12 +168,12 @@ class MigrationDestination:
             )
         except NovaCronError:
             del self._arrivals[offer.move]
-            await files.end()
+            await files.close()
             raise
         arrival.task = task.id
         return response
 
-    async def _end_earlier(self, node: str, offer: Offer) -> None:
+    async def _abort_stale_attempts(self, node: str, offer: Offer) -> None:
         """Abort earlier migrations of this VM that the source abandoned without notice.
 
         The source is asked first, because a dry run may arrive during a live attempt.
@@ -182,21 +182,21 @@ class MigrationDestination:
             if (arrival.node, arrival.offer.machine.id) == (node, offer.machine.id):
                 request = LeavingRequest(move=arrival.offer.move)
                 if not (await LEAVING.call(self._peers, node, request)).under_way:
-                    await self._withdraw(arrival)
+                    await self._abort_arrival(arrival)
 
-    async def _withdraw(self, arrival: _Arrival) -> None:
+    async def _abort_arrival(self, arrival: _Arrival) -> None:
         if arrival.task and self._tasks.view(arrival.task)["state"] not in ENDED:
             with contextlib.suppress(VmConflictError):
                 await self._tasks.cancel(arrival.task)
         # A task that was still waiting has not cleaned up.
-        await self._forget(arrival)
+        await self._clean_up_arrival(arrival)
 
-    async def _forget(self, arrival: _Arrival) -> None:
+    async def _clean_up_arrival(self, arrival: _Arrival) -> None:
         with trio.CancelScope(shield=True):
-            await arrival.files.end()
+            await arrival.files.close()
         self._arrivals.pop(arrival.offer.move, None)
 
-    def _expected(self, node: str, move: str) -> _Arrival:
+    def _get_arrival(self, node: str, move: str) -> _Arrival:
         arrival = self._arrivals.get(move)
         if arrival is None or arrival.node != node:
             raise VmNotFoundError(
@@ -206,14 +206,14 @@ class MigrationDestination:
 
     async def _wait_for(self, arrival: _Arrival, step: trio.Event) -> None:
         """Wait for a *step* of an incoming migration. Raises VmError if the migration fails."""
-        task = await _first(step.wait, partial(self._tasks.ended, arrival.task))
+        task = await _race(step.wait, partial(self._tasks.wait_ended, arrival.task))
         if not step.is_set():
             assert isinstance(task, Task)
             check_done(task)
 
     async def _serve_prepare(self, node: str, request: PrepareRequest) -> PrepareResponse:
-        arrival = self._expected(node, request.move)
-        arrival.images = list(request.images[: guest_memory.MOST_IMAGES])
+        arrival = self._get_arrival(node, request.move)
+        arrival.images = list(request.images[: guest_memory.MAX_IMAGES])
         arrival.prepare_requested.set()
         await self._wait_for(arrival, arrival.prepared)
         assert arrival.prepare_response is not None
@@ -222,41 +222,45 @@ class MigrationDestination:
     async def _serve_take(self, node: str, request: TakeRequest) -> TakeResponse:
         if request.move not in self._arrivals and await self._has_arrived(request):
             return TakeResponse()
-        arrival = self._expected(node, request.move)
-        arrival.goes_on = request.goes_on
+        arrival = self._get_arrival(node, request.move)
+        arrival.was_running = request.goes_on
         arrival.take_requested.set()
         await self._wait_for(arrival, arrival.taken)
         return arrival.take_response
 
     async def _serve_found(self, node: str, request: FoundRequest) -> FoundResponse:
         """Respond once more pages have been read from images than the source knows of."""
-        arrival = self._expected(node, request.move)
+        arrival = self._get_arrival(node, request.move)
         with trio.move_on_after(POLL_INTERVAL_SECONDS):
-            while arrival.read_pages() <= request.read:  # noqa: ASYNC110 - no event from C
+            while arrival.pages_from_images() <= request.read:  # noqa: ASYNC110 - no event from C
                 await trio.sleep(PAGE_POLL_INTERVAL_SECONDS)
-        return FoundResponse(read=arrival.read_pages())
+        return FoundResponse(read=arrival.pages_from_images())
 
     async def _serve_withdraw(self, node: str, request: MigrationRef) -> WithdrawResponse:
         arrival = self._arrivals.get(request.move)
-        if arrival is not None and arrival.node == node and not self._is_on_record(request):
-            await self._withdraw(arrival)
+        if (
+            arrival is not None
+            and arrival.node == node
+            and not self._is_recorded_as_arrived(request)
+        ):
+            await self._abort_arrival(arrival)
         return WithdrawResponse(taken=await self._has_arrived(request))
 
     async def _has_arrived(self, request: MigrationRef) -> bool:
         # An earlier release stored no receipt.
-        return self._is_on_record(request) or await self._receipts.has(request.move)
+        return self._is_recorded_as_arrived(request) or await self._receipts.has(request.move)
 
-    def _is_on_record(self, request: MigrationRef) -> bool:
-        vm = self._inventory.machines.get(request.id)
+    def _is_recorded_as_arrived(self, request: MigrationRef) -> bool:
+        vm = self._inventory.vms.get(request.id)
         move = vm.move if vm is not None else None
         return move is not None and (move.id, move.state) == (request.move, "arrived")
 
-    def _fit(self, offer: Offer) -> Adaptation:
+    def _adapt_offer(self, offer: Offer) -> Adaptation:
         return Adaptation(offer, self._inventory.images.values(), self._pools.all())
 
     # --- The arrival -------------------------------------------------------------------------------
 
-    async def _arrive(self, task: TaskContext, arguments: Arrive) -> None:
+    async def _receive_vm(self, task: TaskContext, arguments: Arrive) -> None:
         arrival = self._arrivals.get(arguments.move)
         if arrival is None:
             raise VmError(
@@ -266,19 +270,19 @@ class MigrationDestination:
         services = [f"vm.{kind}.{offer.move}" for kind in ("disk", "memory")]
         try:
             task.progress(f"waiting for {arrival.node_name}")
-            await self._unless_alone(arrival, arrival.prepare_requested.wait)
-            adaptation = self._fit(offer)
+            await self._wait_on_source(arrival, arrival.prepare_requested.wait)
+            adaptation = self._adapt_offer(offer)
             # Sending images and snapshots may have taken hours.
             for check in await self._preflight.run(offer, adaptation, files_received=True):
                 if check.error is not None:
                     raise check.error
-            vm = adaptation.machine()
+            vm = adaptation.local_vm()
             move = Move(
                 id=offer.move,
                 node=arrival.node,
                 node_name=arrival.node_name,
                 state="arriving",
-                shared=tuple(sorted(adaptation.stays.values())),
+                shared=tuple(sorted(adaptation.shared_pools.values())),
                 drained=offer.drained,
             )
             vm = vm.model_copy(update={"move": move, "wanted": "stopped"})
@@ -287,16 +291,18 @@ class MigrationDestination:
                 await task.record_undo(undo, self._inventory.to_record(vm))
                 self._inventory.cache(vm)
             task.progress("creating disks")
-            for pool in self._copied_to(vm, move):
+            for pool in self._target_pools(vm, move):
                 await transfer.claim(self._pools, pool, vm, move.id)
             anew = tuple(disk for disk in vm.disks if disk.id not in offer.above)
-            await self._provisioner.make_files(vm.model_copy(update={"disks": anew}), move.shared)
-            await arrival.files.place(vm, move.shared)
-            for pool in self._copied_to(vm, move):
+            await self._provisioner.create_vm_files(
+                vm.model_copy(update={"disks": anew}), move.shared
+            )
+            await arrival.files.publish(vm, move.shared)
+            for pool in self._target_pools(vm, move):
                 await transfer.make_durable(self._pools, pool, vm.id)
             if offer.running:
                 guest = await self._power.start(vm, incoming=True)
-                offer.check_cpu(await cpu_of(guest, vm.cpu_model))
+                offer.check_cpu(await query_guest_cpu(guest, vm.cpu_model))
             else:
                 guest = await self._power.open_disks(vm, incoming=True)
             nodes = exports_of(vm, move.shared)
@@ -304,7 +310,7 @@ class MigrationDestination:
             arrival.images = list(images)
             await mirroring.export(guest, nodes, list(images.values()))
             self._peers.serve_streams(services[0], partial(mirroring.serve, guest))
-            self._peers.serve_streams(services[1], partial(self._take_memory, arrival, guest))
+            self._peers.serve_streams(services[1], partial(self._receive_memory, arrival, guest))
             same = [
                 disk.name
                 for disk in vm.disks
@@ -312,12 +318,12 @@ class MigrationDestination:
             ]
             arrival.prepare_response = PrepareResponse(
                 changes_only=tuple(same),
-                shared=tuple(sorted(adaptation.stays)),
+                shared=tuple(sorted(adaptation.shared_pools)),
                 images=tuple(arrival.images),
             )
             arrival.prepared.set()
             task.progress(f"migrating from {arrival.node_name}")
-            await self._unless_alone(arrival, partial(self._taken, arrival, guest))
+            await self._wait_on_source(arrival, partial(self._wait_for_handover, arrival, guest))
             asked_at = trio.current_time()
             await self._take_over(arrival, vm, guest)
             resumed_after = max(0.0, guest.resumed_at - asked_at)
@@ -325,23 +331,23 @@ class MigrationDestination:
             arrival.taken.set()
             await self._release_claims(vm, move)
             await self._receipts.prune()
-            kept = self._inventory.machine(vm.id)
-            if kept.wanted == "running" and kept.id not in self._power.guests:
+            arrived = self._inventory.find_vm(vm.id)
+            if arrived.wanted == "running" and arrived.id not in self._power.guests:
                 task.progress("starting the VM")
-                await self._power.start(kept)
-            result = {"id": kept.id, "name": kept.name, "from": arrival.node_name}
+                await self._power.start(arrived)
+            result = {"id": arrived.id, "name": arrived.name, "from": arrival.node_name}
             await task.commit(result=result)
         finally:
             for service in services:
                 self._peers.stop_streams(service)
-            await self._forget(arrival)
+            await self._clean_up_arrival(arrival)
 
-    def _copied_to(self, vm: Vm, move: Move) -> list[Pool]:
+    def _target_pools(self, vm: Vm, move: Move) -> list[Pool]:
         names = transfer.owned_pools(vm).difference(move.shared)
         return [self._pools.get(name) for name in sorted(names)]
 
     async def _release_claims(self, vm: Vm, move: Move) -> None:
-        for pool in self._copied_to(vm, move):
+        for pool in self._target_pools(vm, move):
             await transfer.release_claim(self._pools, pool, vm.id, move.id)
 
     async def _open_images(
@@ -357,8 +363,8 @@ class MigrationDestination:
                 found |= {id: node} if node else {}
         return found
 
-    async def _take_memory(self, arrival: _Arrival, guest: Guest, stream: ByteStream) -> None:
-        async def tell_damaged(number: int, why: NativeError) -> None:
+    async def _receive_memory(self, arrival: _Arrival, guest: Guest, stream: ByteStream) -> None:
+        async def report_corrupt_image(number: int, why: NativeError) -> None:
             image = arrival.images[number]
             request = LeavingRequest(move=arrival.offer.move, damaged=image, why=str(why))
             with contextlib.suppress(NovaCronError):
@@ -366,32 +372,36 @@ class MigrationDestination:
                     self._peers, arrival.node, request, timeout_seconds=PEER_TIMEOUT_SECONDS
                 )
 
-        memory = await self._hypervisor.memory(guest.id)
+        memory = await self._hypervisor.open_memory(guest.id)
         try:
             async with (
                 mirroring.connections(guest, len(arrival.images)) as images,
-                guest_memory.receiving(stream, memory, images, tell_damaged) as passage,
+                guest_memory.receive_memory(
+                    stream, memory, images, report_corrupt_image
+                ) as passage,
             ):
-                arrival.passage = passage
+                arrival.memory_stream = passage
                 with contextlib.suppress(VmError):
                     # QEMU reports a failure here to the migration task.
                     await migration.receive(guest, passage.fileno())
-                    passage.given()
-                    await migration.until_done(guest)
+                    passage.close_qemu_socket()
+                    await migration.wait_completed(guest)
         finally:
             os.close(memory)
 
-    async def _taken(self, arrival: _Arrival, guest: Guest) -> None:
-        await _first(arrival.take_requested.wait, guest.ended.wait)
+    async def _wait_for_handover(self, arrival: _Arrival, guest: Guest) -> None:
+        await _race(arrival.take_requested.wait, guest.ended.wait)
         if guest.ended.is_set():
-            why = await trio.to_thread.run_sync(self._hypervisor.failure, guest.id)
+            why = await trio.to_thread.run_sync(self._hypervisor.last_error, guest.id)
             raise VmError(f"QEMU exited while waiting to receive {guest.name}", why=why)
 
-    async def _unless_alone(self, arrival: _Arrival, wait: Callable[[], Awaitable[object]]) -> None:
+    async def _wait_on_source(
+        self, arrival: _Arrival, wait: Callable[[], Awaitable[object]]
+    ) -> None:
         """Await *wait*, but raise VmError if the source is unreachable or has aborted."""
         why = f"no response from {arrival.node_name} for {PEER_TIMEOUT_SECONDS:g} s"
 
-        async def alone() -> None:
+        async def watch_source() -> None:
             nonlocal why
             until = trio.current_time() + PEER_TIMEOUT_SECONDS
             while trio.current_time() < until:
@@ -409,7 +419,7 @@ class MigrationDestination:
             await wait()
             waited.set()
 
-        await _first(run, alone)
+        await _race(run, watch_source)
         if not waited.is_set():
             raise VmError(f"incoming migration of {arrival.offer.machine.name} failed", why=why)
 
@@ -422,13 +432,13 @@ class MigrationDestination:
         await mirroring.flush_exports(guest, exports_of(vm, move.shared))
         await mirroring.close_exports(guest)
         if arrival.offer.running:
-            await migration.until_done(guest)
+            await migration.wait_completed(guest)
         wanted = arrival.offer.machine.wanted
         arrived = {"wanted": wanted, "move": move.model_copy(update={"state": "arrived"})}
-        vm = vm.with_hardware(self._fit(arrival.offer).next_hardware(vm))
-        if arrival.goes_on:
+        vm = vm.with_hardware(self._adapt_offer(arrival.offer).next_hardware(vm))
+        if arrival.was_running:
             # If the node crashes after saving the record, it resumes the guest on restart.
-            await trio.to_thread.run_sync((guest.directory / live_layers.MARK).touch)
+            await trio.to_thread.run_sync((guest.directory / overlays.PAUSE_MARKER).touch)
         generation = next_generation(arrival.offer.machine.current_generation())
         vm = vm.model_copy(update=arrived | {"generation": generation})
         await self._inventory.modify(
@@ -438,31 +448,31 @@ class MigrationDestination:
 
     async def _resume(self, guest: Guest, *, running: bool) -> None:
         if running:
-            await live_layers.let_go(guest)
-            await migration.announce(guest)
-            await guest.learn_disks()
+            await overlays.recover_guest(guest)
+            await migration.announce_self(guest)
+            await guest.refresh_disks()
             if not (await guest.execute("query-status"))["running"]:
                 await guest.pause()
         else:
-            await guest.end()
+            await guest.terminate()
             await guest.settled.wait()
 
     async def _end_arrival(self, step: EndArrival) -> None:
         """Roll back an incoming migration before the takeover, or complete it afterwards."""
-        vm = self._inventory.machines.get(step.id)
+        vm = self._inventory.vms.get(step.id)
         if vm is None or vm.move is None or vm.move.id != step.move:
             return
         if vm.move.state == "arrived":
             if (guest := self._power.guests.get(step.id)) is not None:
                 with contextlib.suppress(VmUnresponsiveError):  # Its restart policy decides then.
-                    await guest.reached(live_layers.SLOW)
+                    await guest.wait_connected(overlays.IO_TIMEOUT_SECONDS)
                     await self._resume(guest, running=step.running)
             await self._release_claims(vm, vm.move)
             if vm.wanted == "running" and step.id not in self._power.guests:
                 start = StartTask(id=step.id)
                 await self._tasks.enqueue(start, vm.name, holds=[step.id], resumes=True)
             return
-        copied = self._copied_to(vm, vm.move)
+        copied = self._target_pools(vm, vm.move)
         spared = transfer.owned_pools(vm)
         if not step.claims:
             # Without a claim, the files in any other pool may be the source's own.
@@ -476,7 +486,7 @@ class MigrationDestination:
         await self._inventory.drop(step.id)
 
 
-async def _first(*waits: Callable[[], Awaitable[object]]) -> object:
+async def _race(*waits: Callable[[], Awaitable[object]]) -> object:
     """Return the result of the call that finishes first, and cancel the others."""
     found: list[object] = []
     async with trio.open_nursery() as nursery:

@@ -9,16 +9,16 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.dwcp.pba.allocation import Claim
-from novacron.dwcp.pba.flows import MOVE_WEIGHT
-from novacron.dwcp.pba.outlook import Band
+from novacron.dwcp.pba.flows import MIGRATION_WEIGHT
+from novacron.dwcp.pba.forecasts import Band
 from novacron.orchestration.migration.files import files_to_send
 from novacron.orchestration.migration.forecast import (
     Load,
-    duration,
+    compressed_size,
+    estimate_duration,
     forecast,
     link_band,
-    packed_size,
-    written_rate,
+    measure_dirty_rate,
 )
 from novacron.orchestration.migration.messages import OFFER, CheckResult, OfferResponse, Refusal
 from novacron.orchestration.migration.offer import Offer
@@ -27,14 +27,14 @@ from novacron.orchestration.requests import MigrateVm
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
 
-ALONE = 0.999
+FULL_LINK_SHARE = 0.999
 """Share of the link at which a migration has it to itself, allowing for rounding."""
 
 
 async def dry_run(
     peers: Peers,
     hypervisor: Hypervisor,
-    wanted: MigrateVm,
+    params: MigrateVm,
     node: Node,
     offer: Offer,
     guest: Guest | None,
@@ -47,9 +47,9 @@ async def dry_run(
     """
     request = offer.model_copy(update={"dry_run": True, "report": True})
     response = await OFFER.call(peers, node.id, request)
-    load = await load_of(hypervisor, node, offer, response, guest)
+    load = await estimate_load(hypervisor, node, offer, response, guest)
     # An older release returns no checks; it raises an error instead.
-    checks = [_checked(one) for one in response.checks]
+    checks = [_check_to_json(one) for one in response.checks]
     found: JsonObject = {
         "vm": offer.machine.name,
         "node": node.name,
@@ -71,22 +71,26 @@ async def dry_run(
     if not checks or not found["fits"]:
         return found
     link, predicted = await link_band(peers, node.id, load.size, patient=patient)
-    claim = Claim(MOVE_WEIGHT, load.size, wanted.deadline_seconds, wanted.floor_bps)
-    part = peers.pba.part(node.id, claim, link) if peers.pba is not None else 1.0
+    claim = Claim(MIGRATION_WEIGHT, load.size, params.deadline_seconds, params.floor_bps)
+    part = peers.pba.expected_share(node.id, claim, link) if peers.pba is not None else 1.0
     rate = Band(*(part * one for one in link))
     runs = guest is not None and (await guest.execute("query-status"))["running"]
-    written = await written_rate(guest) if guest is not None and runs else 0.0
-    backlog = peers.pba.backlog(node.id) if peers.pba is not None and part < ALONE else 0
+    written = await measure_dirty_rate(guest) if guest is not None and runs else 0.0
+    backlog = (
+        peers.pba.in_flight_bytes(node.id)
+        if peers.pba is not None and part < FULL_LINK_SHARE
+        else 0
+    )
     behind = load._replace(files=load.files + backlog)
-    _, likely, high = duration(behind, rate, written=written, limit=wanted.limit_bps)
+    _, likely, high = estimate_duration(behind, rate, written=written, limit=params.limit_bps)
     # At best, concurrent transfers finish immediately.
-    low = duration(load, link, written=written, limit=wanted.limit_bps)[0]
+    low = estimate_duration(load, link, written=written, limit=params.limit_bps)[0]
     expected = forecast(
         load.memory,
         load.files,
-        min(rate.median, wanted.limit_bps or rate.median),
+        min(rate.median, params.limit_bps or rate.median),
         written,
-        wanted.max_downtime if runs else 0.0,
+        params.max_downtime if runs else 0.0,
     )
     in_time = claim.seconds is None or (high is not None and high <= claim.seconds)
     return found | {
@@ -97,27 +101,27 @@ async def dry_run(
         "seconds_low": low,
         "seconds_high": high,
         "downtime_seconds": expected.downtime_seconds,
-        "promised": in_time and math.ceil(rate.low) >= claim.floor if claim.promised else None,
+        "promised": in_time and math.ceil(rate.low) >= claim.floor if claim.guaranteed else None,
     }
 
 
-def _checked(check: CheckResult) -> JsonObject:
+def _check_to_json(check: CheckResult) -> JsonObject:
     refusal = (check.error or Refusal()).model_dump(exclude={"code"})
     return {"part": check.part, "text": check.text, "fits": check.error is None, **refusal}
 
 
-async def load_of(
+async def estimate_load(
     hypervisor: Hypervisor, node: Node, offer: Offer, response: OfferResponse, guest: Guest | None
 ) -> Load:
     """Return the bytes to send to *node*, given its *response* to the offer."""
     files = sum(_file_bytes(node, offer, response).values())
     if guest is None:
         return Load(files, 0, 0)
-    memory = await hypervisor.memory(guest.id)
+    memory = await hypervisor.open_memory(guest.id)
     try:
         # Count only the pages that the guest has touched: the rest cost nothing to send.
         used = os.fstat(memory).st_blocks * 512
-        return Load(files, used, min(used, await trio.to_thread.run_sync(packed_size, memory)))
+        return Load(files, used, min(used, await trio.to_thread.run_sync(compressed_size, memory)))
     finally:
         os.close(memory)
 

@@ -14,20 +14,20 @@ from novacron.orchestration.migration import metrics
 from novacron.orchestration.migration.adaptation import Adaptation
 from novacron.orchestration.migration.messages import OfferResponse
 from novacron.orchestration.migration.offer import Offer
-from novacron.orchestration.peers import Peers, answered, raised
-from novacron.orchestration.tasks.queue import TaskContext, Tasks
-from novacron.orchestration.tasks.record import check_done
+from novacron.orchestration.peers import Peers, call_handler, unwrap_response
 from novacron.orchestration.vms.images import Images
+from novacron.tasks.queue import TaskContext, Tasks
+from novacron.tasks.record import check_done
 from novacron.units import MIB
 from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.images import image_file
+from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.transfer import SnapshotFile, Staging
 
-MAX_HEAD_BYTES = 4096
+MAX_HEADER_BYTES = 4096
 
 Write = Callable[[bytes], Awaitable[None]]
 
@@ -48,7 +48,7 @@ def files_to_send(offer: Offer, response: OfferResponse, node: str) -> list[Snap
 
 
 async def send_image(peers: Peers, node: str, move: str, pools: Pools, image: Image) -> None:
-    async with _sending(peers, node, f"vm.image.{move}", image.id) as write:
+    async with _open_upload(peers, node, f"vm.image.{move}", image.id) as write:
         await transfer.read(driver_for(pools, image.pool), image_file(image), write)
 
 
@@ -63,28 +63,30 @@ async def send_snapshots(
     total_bytes = sum(file.size_bytes for file in files)
     sent_bytes = 0
 
-    async def count(write: Write, data: bytes) -> None:
+    async def write_with_progress(write: Write, data: bytes) -> None:
         nonlocal sent_bytes
         await write(data)
         sent_bytes += len(data)
         task.progress("sending snapshots", min(sent_bytes, total_bytes), total_bytes, "bytes")
 
     for file in files:
-        async with _sending(peers, node, f"vm.file.{move}", _head(file)) as write:
-            await transfer.read(driver_for(pools, file.pool), file.file, partial(count, write))
+        async with _open_upload(peers, node, f"vm.file.{move}", _file_header(file)) as write:
+            await transfer.read(
+                driver_for(pools, file.pool), file.file, partial(write_with_progress, write)
+            )
 
 
 async def send_bytes(peers: Peers, node: str, move: str, file: SnapshotFile, data: bytes) -> None:
-    async with _sending(peers, node, f"vm.file.{move}", _head(file)) as write:
+    async with _open_upload(peers, node, f"vm.file.{move}", _file_header(file)) as write:
         await write(data)
 
 
-def _head(file: SnapshotFile) -> str:
+def _file_header(file: SnapshotFile) -> str:
     return json.dumps([file.pool, file.file])
 
 
 @contextlib.asynccontextmanager
-async def _sending(peers: Peers, node: str, service: str, head: str) -> AsyncIterator[Write]:
+async def _open_upload(peers: Peers, node: str, service: str, head: str) -> AsyncIterator[Write]:
     """Open a stream for one file; on exit, await the destination's confirmation. Raises VmError."""
 
     async def write(data: bytes) -> None:
@@ -106,7 +108,7 @@ async def _sending(peers: Peers, node: str, service: str, head: str) -> AsyncIte
             why="the destination closed the connection",
             remedy="check that the destination is up and has free space, then migrate again",
         ) from exc
-    raised(outcome)
+    unwrap_response(outcome)
 
 
 # --- The destination -------------------------------------------------------------------------------
@@ -136,16 +138,16 @@ class FileReceiver:
         self._offer = offer
         self._caller = caller
         self._fit = fit
-        self._files = {(file.pool, file.file): file for file in fit().files()}
+        self._files = {(file.pool, file.file): file for file in fit().snapshot_files()}
         self._staging = Staging()
         self._services = {
-            f"vm.image.{offer.move}": self._take_image,
-            f"vm.file.{offer.move}": self._take_file,
+            f"vm.image.{offer.move}": self._receive_image,
+            f"vm.file.{offer.move}": self._receive_file,
         }
         for service, take in self._services.items():
             peers.serve_streams(service, partial(self._serve, take))
 
-    async def end(self) -> None:
+    async def close(self) -> None:
         for service in self._services:
             self._peers.stop_streams(service)
         await self._staging.discard()
@@ -156,8 +158,8 @@ class FileReceiver:
         stream: trio.abc.HalfCloseableStream,
     ) -> None:
         head = b""
-        while b"\n" not in head and len(head) < MAX_HEAD_BYTES:
-            head += await stream.receive_some(MAX_HEAD_BYTES) or b"\n"
+        while b"\n" not in head and len(head) < MAX_HEADER_BYTES:
+            head += await stream.receive_some(MAX_HEADER_BYTES) or b"\n"
         name, _, first = head.partition(b"\n")
 
         async def chunks() -> AsyncIterator[bytes]:
@@ -169,10 +171,10 @@ class FileReceiver:
             await take(name.decode(), chunks())
             return {}
 
-        await stream.send_all(json.dumps(await answered(run, "", {})).encode())
+        await stream.send_all(json.dumps(await call_handler(run, "", {})).encode())
         await stream.send_eof()
 
-    async def _take_image(self, id: str, chunks: AsyncIterator[bytes]) -> None:
+    async def _receive_image(self, id: str, chunks: AsyncIterator[bytes]) -> None:
         image = next((one for one in self._offer.images if one.id == id), None)
         if image is None:
             raise VmNotFoundError("the image is not part of this migration")
@@ -187,9 +189,9 @@ class FileReceiver:
             chunks,
             image.name,
         )
-        check_done(await self._tasks.ended(taken.id))
+        check_done(await self._tasks.wait_ended(taken.id))
 
-    async def _take_file(self, name: str, chunks: AsyncIterator[bytes]) -> None:
+    async def _receive_file(self, name: str, chunks: AsyncIterator[bytes]) -> None:
         found = self._files.get(tuple(json.loads(name)))
         if found is None:
             raise VmNotFoundError("the file is not part of this migration")
@@ -197,7 +199,7 @@ class FileReceiver:
         driver = driver_for(self._pools, adaptation.pool(found.pool))
         await self._staging.receive(found, driver, adaptation.image(found.image), chunks)
 
-    async def place(self, vm: Vm, shared: Collection[str]) -> None:
+    async def publish(self, vm: Vm, shared: Collection[str]) -> None:
         """Publish the snapshot files and create empty overlays, except in *shared* pools."""
         for file in self._files.values():
             if file not in self._staging:

@@ -28,7 +28,7 @@ from novacron.orchestration.peers import Peers, UnknownRequestError
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
-from novacron.vm.hypervisor import CARRIED, Hypervisor
+from novacron.vm.hypervisor import MIGRATED_HISTORY_FILE, Hypervisor
 from novacron.vm.qemu import console_log
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Stored, Vm
@@ -84,7 +84,7 @@ HISTORY = PeerCall("vm.history", HistoryRequest, Empty)
 CONSOLE_LOG = PeerCall("vm.console_log", ConsoleLogRequest, Empty)
 
 
-class _Carried(Stored):
+class _StoredHistory(Stored):
     """A VM's history as the destination stores it across node restarts."""
 
     process: tuple[int, int] | None
@@ -112,7 +112,9 @@ class HistoryCarrier:
         CONSOLE_LOG.serve(peers, self._serve_console_log)
         inventory.observers.append(self._forget_departed)
 
-    def _history(self, id: str, guest: Guest | None, counters: dict[str, float]) -> VmHistory:
+    def _collect_history(
+        self, id: str, guest: Guest | None, counters: dict[str, float]
+    ) -> VmHistory:
         return VmHistory(
             started_at=guest.started_at if guest else None,
             restarts=self._power.restarts.get(id, 0),
@@ -126,7 +128,7 @@ class HistoryCarrier:
 
     async def send_ahead(self, vm: Vm, move: Move) -> None:
         """Send the VM's history once the destination is prepared. Never raises."""
-        await _attempt("history", vm, move, self._send_history, HISTORY_SECONDS)
+        await _send_with_retries("history", vm, move, self._send_history, HISTORY_SECONDS)
 
     async def send_rest(self, vm: Vm, move: Move) -> None:
         """Send the final history and console log after the handover. Never raises.
@@ -134,18 +136,22 @@ class HistoryCarrier:
         Call before the source's QEMU and files are removed.
         """
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_attempt, "history", vm, move, self._send_history, HISTORY_SECONDS)
-            await _attempt("console log", vm, move, self._send_console_log, CONSOLE_SECONDS)
+            nursery.start_soon(
+                _send_with_retries, "history", vm, move, self._send_history, HISTORY_SECONDS
+            )
+            await _send_with_retries(
+                "console log", vm, move, self._send_console_log, CONSOLE_SECONDS
+            )
 
     async def _send_history(self, vm: Vm, move: Move) -> None:
         guest = self._power.running_guest(vm.id)
-        counters, readings = await self._usage.counters(guest) if guest else ({}, {})
+        counters, readings = await self._usage.export_counters(guest) if guest else ({}, {})
         request = HistoryRequest(
             move=move.id,
             id=vm.id,
-            history=self._history(vm.id, guest, counters),
+            history=self._collect_history(vm.id, guest, counters),
             readings=readings,
-            graphs=_pack(await self._usage.graphs(vm.id)),
+            graphs=_pack(await self._usage.export_history(vm.id)),
             replica=self._replicas.last_round(vm.id),
         )
         await HISTORY.call(self._peers, move.node, request)
@@ -153,7 +159,7 @@ class HistoryCarrier:
     async def _send_console_log(self, vm: Vm, move: Move) -> None:
         directory = self._hypervisor.directory(vm.id)
         content = await trio.to_thread.run_sync(
-            lambda: _pack(console_log.tail(directory, console_log.KEPT_BYTES)),
+            lambda: _pack(console_log.tail(directory, console_log.RETAINED_BYTES)),
             abandon_on_cancel=True,
         )
         request = ConsoleLogRequest(move=move.id, id=vm.id, content=content)
@@ -165,27 +171,27 @@ class HistoryCarrier:
         if before is not None and after is None:
             self._replicas.inherit(before.id, None)
 
-    def _migration(self, node: str, request: MigrationRef) -> Move:
-        vm = self._inventory.machines.get(request.id)
+    def _get_migration(self, node: str, request: MigrationRef) -> Move:
+        vm = self._inventory.vms.get(request.id)
         move = vm.move if vm is not None else None
         if move is None or (move.id, move.node) != (request.move, node):
             raise VmNotFoundError("the VM was deleted on the destination, or has migrated again")
         return move
 
     async def _serve_history(self, node: str, request: HistoryRequest) -> Empty:
-        id, arriving = request.id, self._migration(node, request).state == "arriving"
+        id, arriving = request.id, self._get_migration(node, request).state == "arriving"
         guest = self._power.running_guest(id)
-        with contained("store the history of a migrated VM", self._inventory.machines[id].name):
+        with contained("store the history of a migrated VM", self._inventory.vms[id].name):
             if arriving:
-                self._apply(id, request.history, guest)
+                self._apply_history(id, request.history, guest)
                 self._replicas.inherit(id, request.replica)
                 # A fail-over may have left an unrelated log from an earlier run here.
                 await trio.to_thread.run_sync(console_log.clear, self._hypervisor.directory(id))
-                await self._store(id, request.history, guest)
+                await self._store_history(id, request.history, guest)
             elif guest is not None and guest.carried_counters is not None:
                 # The rest may be late, and the VM restarted since: a new QEMU begins at zero.
                 await self._continue_counters(guest, request)
-            await self._usage.merge_graphs(id, _unpack(request.graphs))
+            await self._usage.import_history(id, _unpack(request.graphs))
         return Empty()
 
     async def _continue_counters(self, guest: Guest, request: HistoryRequest) -> None:
@@ -195,19 +201,19 @@ class HistoryCarrier:
             counters[name] = max(value, counters.get(name, 0.0))
         guest.carried_counters = counters
         self._usage.continue_from(guest, request.readings)
-        await self._store(guest.id, self._history(guest.id, guest, counters), guest)
+        await self._store_history(guest.id, self._collect_history(guest.id, guest, counters), guest)
 
     async def _serve_console_log(self, node: str, request: ConsoleLogRequest) -> Empty:
-        self._migration(node, request)
+        self._get_migration(node, request)
         directory = self._hypervisor.directory(request.id)
-        name = self._inventory.machines[request.id].name
+        name = self._inventory.vms[request.id].name
         with contained("store the console log of a migrated VM", name):
             await trio.to_thread.run_sync(
                 lambda: console_log.prepend(directory, _unpack(request.content), request.move)
             )
         return Empty()
 
-    def _apply(self, id: str, history: VmHistory, guest: Guest | None) -> None:
+    def _apply_history(self, id: str, history: VmHistory, guest: Guest | None) -> None:
         self._power.restarts[id] = history.restarts
         if history.last_exit is not None:
             self._power.last_exit[id] = history.last_exit
@@ -218,26 +224,34 @@ class HistoryCarrier:
             guest.addresses = list(history.addresses)
             guest.carried_counters = history.counters
 
-    async def _store(self, id: str, history: VmHistory, guest: Guest | None) -> None:
-        content = _Carried(process=_process_of(guest), history=history).model_dump_json().encode()
-        path = self._hypervisor.directory(id) / CARRIED
+    async def _store_history(self, id: str, history: VmHistory, guest: Guest | None) -> None:
+        content = (
+            _StoredHistory(process=_process_identity(guest), history=history)
+            .model_dump_json()
+            .encode()
+        )
+        path = self._hypervisor.directory(id) / MIGRATED_HISTORY_FILE
         await trio.to_thread.run_sync(write_atomically, path, content)
 
     async def restore(self) -> None:
         """Reload the history of VMs that migrated here. Call after adopting the running VMs."""
-        vms = self._inventory.machines.values()
-        paths = [(vm.id, self._hypervisor.directory(vm.id) / CARRIED) for vm in vms if vm.move]
+        vms = self._inventory.vms.values()
+        paths = [
+            (vm.id, self._hypervisor.directory(vm.id) / MIGRATED_HISTORY_FILE)
+            for vm in vms
+            if vm.move
+        ]
         if not paths:
             return
-        for id, carried in (await trio.to_thread.run_sync(_read, paths)).items():
+        for id, carried in (await trio.to_thread.run_sync(_read_histories, paths)).items():
             guest = self._power.guests.get(id)
             if carried.process is None:
-                self._apply(id, carried.history, None)
-            elif carried.process == _process_of(guest):
-                self._apply(id, carried.history, guest)
+                self._apply_history(id, carried.history, None)
+            elif carried.process == _process_identity(guest):
+                self._apply_history(id, carried.history, guest)
 
 
-async def _attempt(
+async def _send_with_retries(
     what: str,
     vm: Vm,
     move: Move,
@@ -265,17 +279,17 @@ async def _attempt(
         log.warning(text, what, move.node_name, why, extra={"vm": vm.name})
 
 
-def _process_of(guest: Guest | None) -> tuple[int, int] | None:
+def _process_identity(guest: Guest | None) -> tuple[int, int] | None:
     return (guest.process.pid, guest.process.started) if guest is not None else None
 
 
-def _read(paths: Iterable[tuple[str, Path]]) -> dict[str, _Carried]:
+def _read_histories(paths: Iterable[tuple[str, Path]]) -> dict[str, _StoredHistory]:
     found = {}
     for id, path in paths:
         # A restart of the VM deletes the file, and a power cut may have emptied it.
         with contextlib.suppress(OSError, ValueError):
             if path.is_file():
-                found[id] = _Carried.model_validate_json(path.read_bytes())
+                found[id] = _StoredHistory.model_validate_json(path.read_bytes())
     return found
 
 
@@ -286,6 +300,6 @@ def _pack(data: bytes) -> str:
 def _unpack(text: str) -> bytes:
     """Decode and decompress base64 text. Raises VmInvalidError."""
     try:
-        return zlib.decompressobj().decompress(base64.b64decode(text), console_log.KEPT_BYTES)
+        return zlib.decompressobj().decompress(base64.b64decode(text), console_log.RETAINED_BYTES)
     except (ValueError, zlib.error) as exc:
         raise VmInvalidError("the source sent invalid data", why=str(exc)) from exc

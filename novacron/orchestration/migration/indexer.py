@@ -10,12 +10,12 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.spec import Image
-from novacron.vm.storage import image_index
+from novacron.vm.storage.images import page_index
 from novacron.vm.storage.pools import Pool, Pools
 
 log = logging.getLogger("novacron.orchestration")
 
-LOOK = 10.0
+POLL_INTERVAL_SECONDS = 10.0
 
 
 class ImageIndexer:
@@ -28,18 +28,18 @@ class ImageIndexer:
 
     async def run(self) -> None:
         while True:
-            await trio.sleep(LOOK)
+            await trio.sleep(POLL_INTERVAL_SECONDS)
             if self._peers.all():
-                await self.look()
+                await self.index_images()
 
-    async def look(self) -> None:
+    async def index_images(self) -> None:
         """Build the missing page indexes, one at a time."""
-        used = {disk.image for one in self._inventory.machines.values() for disk in one.disks}
+        used = {disk.image for one in self._inventory.vms.values() for disk in one.disks}
         for image in list(self._inventory.images.values()):
             if image.kind == "disk" and image.id in used - self._seen:
                 self._seen.add(image.id)
                 try:
-                    await self._make(self._pools.get(image.pool), image)
+                    await self._build_index(self._pools.get(image.pool), image)
                 except (NovaCronError, OSError) as exc:
                     log.warning(
                         "cannot index image %s, so migrating its VMs will send more data: %s",
@@ -47,9 +47,9 @@ class ImageIndexer:
                         exc,
                     )
 
-    async def _make(self, pool: Pool, image: Image) -> None:
-        if not await trio.to_thread.run_sync(image_index.exists, pool, image):
-            await image_index.make(pool, image)
+    async def _build_index(self, pool: Pool, image: Image) -> None:
+        if not await trio.to_thread.run_sync(page_index.exists, pool, image):
+            await page_index.build(pool, image)
         if image.id not in self._inventory.images:
             # The image was deleted during indexing, which leaves this index behind.
-            await image_index.remove(pool, image)
+            await page_index.remove(pool, image)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from novacron.observe import Counter, Histogram
 
-MOVES = Counter(
+MIGRATIONS = Counter(
     "novacron_vm_moves_total",
     "Outgoing VM migrations, by result: done, failed, cancelled.",
     ("result",),
 )
 # Prometheus sees no increase in a series that begins with 1.
 for _result in ("done", "failed", "cancelled"):
-    MOVES.inc(_result, by=0)
+    MIGRATIONS.inc(_result, by=0)
 BYTES = Counter(
     "novacron_vm_move_bytes_total",
     "Bytes sent for VM migrations, by part: memory, disks, files (images and snapshots).",

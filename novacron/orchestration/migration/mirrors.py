@@ -13,7 +13,7 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 
-def _disks(vm: Vm, shared: Collection[str]) -> list[Disk]:
+def _mirrored_disks(vm: Vm, shared: Collection[str]) -> list[Disk]:
     return [disk for disk in writable_disks(vm) if disk.pool not in shared]
 
 
@@ -23,7 +23,7 @@ def _state_nodes(vm: Vm, shared: Collection[str]) -> list[str]:
 
 def exports_of(vm: Vm, shared: Collection[str]) -> dict[str, str]:
     """Return the QEMU block node of each NBD export that the destination serves, by name."""
-    disks = {disk.name: f"disk-{disk.name}" for disk in _disks(vm, shared)}
+    disks = {disk.name: f"disk-{disk.name}" for disk in _mirrored_disks(vm, shared)}
     return disks | {node: node for node in _state_nodes(vm, shared)}
 
 
@@ -39,7 +39,7 @@ async def mirrors_of(
     Raises VmConflictError if QEMU is not writing to a disk's recorded overlay.
     """
     found = []
-    for disk in _disks(vm, shared):
+    for disk in _mirrored_disks(vm, shared):
         node = await driver_for(pools, disk.pool).node_name(guest, disk.file)
         if node is None:
             raise VmConflictError(

@@ -8,7 +8,7 @@ from typing import Self
 from pydantic import Field, model_validator
 
 from novacron.orchestration.peer_calls import PeerMessage
-from novacron.vm.qemu.features import Feature, GuestCpu, check_cpu, check_features
+from novacron.vm.qemu.features import Feature, GuestCpu, check_cpu_compatible, check_features
 from novacron.vm.spec import Hardware, Image, Vm
 from novacron.vm.storage.transfer import SnapshotFile
 from novacron.vm.storage.volumes import directory_of
@@ -57,7 +57,7 @@ class Offer(PeerMessage):
     drained: bool = False
 
     @model_validator(mode="after")
-    def _check_files_are_its_own(self) -> Self:
+    def _check_file_paths(self) -> Self:
         vm = self.machine
         if not re.fullmatch(ID_PATTERN, vm.id):
             raise ValueError(f"invalid VM id {vm.id}")
@@ -77,11 +77,11 @@ class Offer(PeerMessage):
         """Raise VmUnavailableError if the running guest cannot continue on the CPU *here*."""
         if self.cpu is not None:
             source = GuestCpu(self.cpu.vendor, frozenset(self.cpu.features))
-            check_cpu(self.machine.name, source, here)
+            check_cpu_compatible(self.machine.name, source, here)
         else:
             check_features(self.machine.name, here.filtered - self.lacking)
 
     @property
-    def runs_there(self) -> bool:
+    def runs_on_destination(self) -> bool:
         """Whether the VM resumes or starts on the destination."""
         return self.running or self.machine.wanted == "running"

@@ -11,13 +11,13 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.migration.adaptation import Adaptation
 from novacron.orchestration.migration.messages import CheckResult, Refusal
 from novacron.orchestration.migration.offer import Offer
-from novacron.orchestration.migration.shared_storage import not_the_same_pool
-from novacron.orchestration.peers import told
+from novacron.orchestration.migration.shared_storage import pool_mismatch_error
+from novacron.orchestration.peers import encode_error
 from novacron.orchestration.vms.admission import Admission, Part, Purpose
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.record import Record
-from novacron.text import readable
+from novacron.text import format_size
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import command_line
@@ -39,7 +39,7 @@ class Check(Record):
     error: NovaCronError | None
 
     def result(self) -> CheckResult:
-        error = Refusal.model_validate(told(self.error)) if self.error else None
+        error = Refusal.model_validate(encode_error(self.error)) if self.error else None
         return CheckResult(part=self.part, text=self.text, error=error)
 
 
@@ -65,16 +65,16 @@ class Preflight:
 
         With *files_received*, the snapshots are already here and need no more space.
         """
-        vm = adaptation.machine()
+        vm = adaptation.local_vm()
         parts: dict[Part, Callable[[Offer, Adaptation, Vm], Awaitable[str]]] = {
-            "node": self._node,
-            "processor": self._processor,
-            "memory": self._memory,
-            "disks": partial(self._disks, files_received=files_received),
-            "network": self._network,
+            "node": self._check_node,
+            "processor": self._check_cpu,
+            "memory": self._check_memory,
+            "disks": partial(self._check_disks, files_received=files_received),
+            "network": self._check_network,
         }
-        refusals = await self._admission.review(
-            vm, Purpose.MIGRATE, runs=offer.runs_there, saved_memory=offer.running
+        refusals = await self._admission.dry_run(
+            vm, Purpose.MIGRATE, runs=offer.runs_on_destination, saved_memory=offer.running
         )
         found = []
         for part, check in parts.items():
@@ -85,16 +85,16 @@ class Preflight:
                 found.append(Check(part, "", exc))
         return found
 
-    async def _node(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
-        if vm.id in self._inventory.machines:
+    async def _check_node(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
+        if vm.id in self._inventory.vms:
             raise VmConflictError(f"{vm.name} is already on this node")
         return "accepts VMs"
 
-    async def _processor(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
+    async def _check_cpu(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
         model = vm.cpu_model or CPU_MODEL
-        if not offer.runs_there:
+        if not offer.runs_on_destination:
             return f"{model} (not checked: the VM stays stopped)"
-        facts = await self._hypervisor.facts()
+        facts = await self._hypervisor.capabilities()
         accelerator = facts.accelerator.name
         if offer.running and accelerator != offer.accelerator:
             raise VmUnavailableError(
@@ -126,13 +126,13 @@ class Preflight:
                 text += "; vendors not compared: the source runs an older release"
         return text
 
-    async def _memory(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
-        wanted = readable(vm.memory_bytes)
-        if not offer.runs_there:
-            return f"{wanted} (not checked: the VM stays stopped)"
+    async def _check_memory(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
+        needed = format_size(vm.memory_bytes)
+        if not offer.runs_on_destination:
+            return f"{needed} (not checked: the VM stays stopped)"
         running = self._power.running()
         if offer.running:
-            facts = await self._hypervisor.facts()
+            facts = await self._hypervisor.capabilities()
             size = command_line.memory_bytes(vm, facts.accelerator.name, facts.qemu.version)
             if size != offer.memory_bytes:
                 raise VmUnavailableError(
@@ -143,48 +143,48 @@ class Preflight:
         view = self._admission.view(running)
         free = view["memory_limit_bytes"] - view["memory_committed_bytes"]
         cpus = view["cpus_limit"] - view["cpus_committed"]
-        return f"{wanted} of {readable(free)}, {vm.cpus} of {cpus} vCPUs"
+        return f"{needed} of {format_size(free)}, {vm.cpus} of {cpus} vCPUs"
 
-    async def _disks(
+    async def _check_disks(
         self, offer: Offer, adaptation: Adaptation, vm: Vm, *, files_received: bool
     ) -> str:
         await self._check_storage(offer, adaptation, vm)
-        files = () if files_received else adaptation.files()
+        files = () if files_received else adaptation.snapshot_files()
         kept = [(adaptation.pool(file.pool), file.size_bytes) for file in files]
         sizes = adaptation.disk_bytes()
         found = []
         for name in sorted(transfer.owned_pools(vm)):
-            if name in adaptation.stays.values():
+            if name in adaptation.shared_pools.values():
                 found.append(f"disks in shared pool {name} are not copied")
                 continue
             size = sum(sizes.get(one.id, 0) for one in vm.disks if one.pool == name)
             size += sum(size for pool, size in kept if pool == name)
             pool = self._pools.get(name)
-            await self._pools.require(pool, size, vm.name)
+            await self._pools.require_space(pool, size, vm.name)
             free = (await self._pools.space(pool)).free_bytes
-            found.append(f"{readable(size)} of {readable(free)} in pool {name}")
+            found.append(f"{format_size(size)} of {format_size(free)} in pool {name}")
         return ", ".join(found)
 
     async def _check_storage(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> None:
         """Check that shared pools contain the VM's files, and that target pools do not."""
-        if vm.id in self._inventory.machines:
+        if vm.id in self._inventory.vms:
             return  # The node check rejects this case, and the files are this node's.
-        owned, stays = transfer.owned_pools(vm), set(adaptation.stays.values())
+        owned, stays = transfer.owned_pools(vm), set(adaptation.shared_pools.values())
         await self._pools.require_present(owned)
-        unproven = adaptation.declared - adaptation.stays.keys()
+        unproven = adaptation.declared - adaptation.shared_pools.keys()
         if different := unproven & transfer.owned_pools(offer.machine):
-            raise not_the_same_pool(min(different))
+            raise pool_mismatch_error(min(different))
         if missing := await transfer.missing_volume(self._pools, vm, owned & stays):
-            raise not_the_same_pool(missing.pool)
+            raise pool_mismatch_error(missing.pool)
         for pool in map(self._pools.get, sorted(owned - stays)):
             if await transfer.has_files(self._pools, pool, vm.id):
-                raise transfer.occupied(pool, vm)
+                raise transfer.occupied_error(pool, vm)
 
-    async def _network(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
+    async def _check_network(self, offer: Offer, adaptation: Adaptation, vm: Vm) -> str:
         ports = [port for nic in vm.nics for port in nic.publish]
         named = ", ".join(join_address(port.host_address, port.host_port) for port in ports)
         if not ports:
             return "no published ports"
-        if not offer.runs_there:
+        if not offer.runs_on_destination:
             return f"{named} (not checked: the VM stays stopped)"
         return f"{named}: free"

@@ -8,19 +8,19 @@ import time
 from collections.abc import Iterator
 
 from novacron.component import JsonObject
-from novacron.dwcp.pba.flows import MoveFlow
+from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.orchestration.migration.records import Migrate, Promise
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.requests import MigrateVm
 from novacron.vm.errors import VmConflictError
 
 
-def promise(wanted: MigrateVm, plan: JsonObject, asked_at: float) -> Promise:
+def build_promise(request: MigrateVm, plan: JsonObject, asked_at: float) -> Promise:
     """Return the deadline and rate promise to store with a migration task.
 
     Raises VmConflictError if the deadline cannot be met even in the best case.
     """
-    within, low = wanted.deadline_seconds, plan["seconds_low"]
+    within, low = request.deadline_seconds, plan["seconds_low"]
     if within is not None and low is not None and low > within:
         raise VmConflictError(
             f"cannot migrate {plan['vm']} to {plan['node']} within {round(within, 1):g} s",
@@ -29,7 +29,7 @@ def promise(wanted: MigrateVm, plan: JsonObject, asked_at: float) -> Promise:
         )
     return Promise(
         deadline_at=None if within is None else asked_at + within,
-        floor_bps=wanted.floor_bps,
+        floor_bps=request.floor_bps,
         promised=bool(plan["promised"]),
         seconds_low=low,
         seconds_high=plan["seconds_high"],
@@ -38,21 +38,27 @@ def promise(wanted: MigrateVm, plan: JsonObject, asked_at: float) -> Promise:
 
 
 @contextlib.contextmanager
-def sharing(peers: Peers, move: str, vm_name: str, arguments: Migrate) -> Iterator[MoveFlow]:
+def reserve_bandwidth(
+    peers: Peers, move: str, vm_name: str, arguments: Migrate
+) -> Iterator[MigrationFlow]:
     """Allocate a share of the link to a migration's streams for the duration of the block."""
     given = arguments.promise or Promise()
-    flow = MoveFlow(
+    flow = MigrationFlow(
         arguments.node,
         vm_name,
         size_bytes=given.wire_bytes,
         deadline_at=given.deadline_at,
         floor_bps=given.floor_bps,
     )
-    with peers.pba.carrying(move, flow) if peers.pba is not None else contextlib.nullcontext():
+    with (
+        peers.pba.register_migration(move, flow)
+        if peers.pba is not None
+        else contextlib.nullcontext()
+    ):
         yield flow
 
 
-def outcome(given: Promise | None, flow: MoveFlow) -> JsonObject:
+def promise_outcome(given: Promise | None, flow: MigrationFlow) -> JsonObject:
     """Return the promised and measured figures for a finished migration's result."""
     if given is None:
         return {}

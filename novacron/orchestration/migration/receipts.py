@@ -10,7 +10,7 @@ import time
 from typing import Final
 
 from novacron.database.host_records import Change, HostRecords, Put, Remove
-from novacron.orchestration.stored_records import load_records
+from novacron.tasks.stored_records import load_records
 from novacron.vm.spec import Stored
 
 KIND: Final = "migration_receipt"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from novacron.orchestration.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.spec import Move, Stored
 
 

@@ -29,7 +29,7 @@ from novacron.vm.storage.transfer import SnapshotFile
 WITHDRAW_TIMEOUT_SECONDS = 10.0
 
 
-def not_the_same_pool(pool: str) -> VmUnavailableError:
+def pool_mismatch_error(pool: str) -> VmUnavailableError:
     return VmUnavailableError(
         f"pool {pool} is different storage on the two nodes",
         why="both list the pool in vm.shared_pools, but the destination does not see the source's files",
@@ -46,7 +46,7 @@ class SharedStorage:
         self.probing: set[str] = set()
         """Migration ids of probe VMs. The destination discards the file unless they are active."""
 
-    async def describe(self, offer: Offer, node: Node) -> Offer:
+    async def add_shared_pools(self, offer: Offer, node: Node) -> Offer:
         """Return *offer* with the pools that *node* is proven to share.
 
         Raises VmError if a pool is missing on either node, or *node* would damage the VM's files.
@@ -100,7 +100,7 @@ class SharedStorage:
             await OFFER.call(self._peers, node.id, offer)
             await send_bytes(self._peers, node.id, offer.move, file, content)
             # Creating a file in that directory drops what an NFS client has cached of it.
-            async with probes.placed(self._pools, pool):
+            async with probes.temporary_probe(self._pools, pool):
                 same = await transfer.is_staged(self._pools, pool, name)
             # Raises if the node has discarded the file meanwhile: its absence would prove nothing.
             await FOUND.call(self._peers, node.id, FoundRequest(move=offer.move, read=-1))
@@ -119,5 +119,5 @@ class SharedStorage:
                 key="vm.shared_pools",
             )
         if listed_there and pool.shared and not same:
-            raise not_the_same_pool(pool.name)
+            raise pool_mismatch_error(pool.name)
         return same

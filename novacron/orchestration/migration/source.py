@@ -18,14 +18,14 @@ import trio
 from novacron.component import JsonObject
 from novacron.database.host_records import Remove
 from novacron.dwcp import guest_memory
-from novacron.dwcp.pba.flows import MoveFlow
-from novacron.environment.machine import Machine as Host
-from novacron.environment.probes.hardware import memory as ask_memory
+from novacron.dwcp.pba.flows import MigrationFlow
+from novacron.environment.host_files import HostFiles as Host
+from novacron.environment.probes.hardware import probe_memory as ask_memory
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.pool_records import read_pool_records
 from novacron.orchestration.migration import metrics, promises
 from novacron.orchestration.migration.destination_watch import DestinationWatch, watch_destination
-from novacron.orchestration.migration.dry_run import dry_run, load_of
+from novacron.orchestration.migration.dry_run import dry_run, estimate_load
 from novacron.orchestration.migration.files import files_to_send, send_image, send_snapshots
 from novacron.orchestration.migration.forecast import Load
 from novacron.orchestration.migration.history import HistoryCarrier
@@ -48,27 +48,27 @@ from novacron.orchestration.migration.mirrors import mirrors_of
 from novacron.orchestration.migration.offer import Offer, OfferedCpu
 from novacron.orchestration.migration.records import Migrate, Settle, Stay
 from novacron.orchestration.migration.shared_storage import SharedStorage
-from novacron.orchestration.peers import Node, Peers, short_window
+from novacron.orchestration.peers import Node, Peers, memory_window_bytes
 from novacron.orchestration.pools.sharing import PoolSharing
 from novacron.orchestration.requests import MigrateVm
-from novacron.orchestration.spec_versions import check_node_holds
-from novacron.orchestration.tasks.progress import RoundsPace
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
+from novacron.orchestration.spec_versions import check_spec_supported
 from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.exports import check_not_exporting
 from novacron.orchestration.vms.inventory import Inventory, images_of
-from novacron.orchestration.vms.power import Power, check_here
+from novacron.orchestration.vms.power import Power, check_not_handed_over
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.orchestration.vms.restores import Restores
+from novacron.tasks.progress import PrecopyEstimator
+from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.vm.devices.registry import drive_of, migration_blockers, writable_disks
 from novacron.vm.errors import VmConflictError, VmError, VmUnresponsiveError
-from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
-from novacron.vm.live import live_layers, migration, mirroring
-from novacron.vm.live.migration import Rounds, Terms
+from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
+from novacron.vm.live import migration, mirroring, overlays
+from novacron.vm.live.migration import MigrationLimits, RamProgress
 from novacron.vm.qemu import command_line
 from novacron.vm.qemu.allowances import scaled_seconds
-from novacron.vm.qemu.features import cpu_of
+from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm, new_id, next_generation
 from novacron.vm.storage import transfer
@@ -116,48 +116,50 @@ class MigrationSource:
         self._node_name = node_name
         self._storage = SharedStorage(pools, peers, pool_sharing)
         tasks.register(Migrate, self._migrate)
-        tasks.register(Settle, self._settle, despite_rollback=True)
-        tasks.register_undo(Stay, self._stay)
-        self._moves: dict[str, VmError | None] = {}
+        tasks.register(Settle, self._resolve_handover, despite_rollback=True)
+        tasks.register_undo(Stay, self._roll_back_migration)
+        self._migrations: dict[str, VmError | None] = {}
         """Active migrations by id, each with the error that its destination reported, if any."""
         LEAVING.serve(peers, self._serve_leaving)
 
     # --- Requests----------------------------------------------------------------------------------
 
-    async def migrate(self, wanted: MigrateVm, caller: str, *, drained: bool = False) -> Task:
+    async def migrate(self, params: MigrateVm, caller: str, *, drained: bool = False) -> Task:
         """Validate a migration request and queue its task. A refusal changes nothing."""
         asked_at = time.time()
-        vm = self._inventory.machine(wanted.vm)
-        check_here(vm)
-        node = await self._peers.find(wanted.to)
+        vm = self._inventory.find_vm(params.vm)
+        check_not_handed_over(vm)
+        node = await self._peers.find(params.to)
         was_busy = bool(self._tasks.busy(vm.id))
         try:
-            await self._check_now(vm, node, offline=wanted.offline)
+            await self._check_feasible(vm, node, offline=params.offline)
         except (VmError, OSError) as exc:
             # A task may have deleted the files or ended the QEMU that were being checked. The migration
             # checks again when it runs.
             interfered = was_busy and isinstance(exc, VmUnresponsiveError)
-            if self._inventory.machine(vm.id) is vm and not interfered:
+            if self._inventory.find_vm(vm.id) is vm and not interfered:
                 raise
         promise = None
-        if wanted.deadline_seconds or wanted.floor_bps:
-            promise = promises.promise(wanted, await self.dry_run(wanted, patient=False), asked_at)
+        if params.deadline_seconds or params.floor_bps:
+            promise = promises.build_promise(
+                params, await self.dry_run(params, patient=False), asked_at
+            )
         arguments = Migrate(
             id=vm.id,
             node=node.id,
             node_name=node.name,
             drained=drained,
-            max_downtime=wanted.max_downtime,
-            limit_bps=wanted.limit_bps,
-            offline=wanted.offline,
+            max_downtime=params.max_downtime,
+            limit_bps=params.limit_bps,
+            offline=params.offline,
             promise=promise,
         )
         return await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])
 
-    async def _check_now(self, vm: Vm, node: Node, *, offline: bool) -> None:
-        offer = await self._describe(vm, node, offline=offline)
+    async def _check_feasible(self, vm: Vm, node: Node, *, offline: bool) -> None:
+        offer = await self._describe_vm(vm, node, offline=offline)
         try:
-            offer = await self._storage.describe(offer, node)
+            offer = await self._storage.add_shared_pools(offer, node)
             await self._send_offer(node, offer, dry_run=True)
         except VmError as exc:
             why = f"{exc.what}: {exc.why}" if exc.why else exc.what
@@ -167,26 +169,26 @@ class MigrationSource:
                 remedy=exc.remedy,
             ) from exc
 
-    async def plan(self, wanted: MigrateVm) -> Node:
+    async def plan(self, params: MigrateVm) -> Node:
         """Return the destination node if it would accept the VM now; otherwise raise its error."""
-        _, node, offer = await self._offered(wanted)
+        _, node, offer = await self._resolve_offer(params)
         await self._send_offer(node, offer, dry_run=True)
         return node
 
-    async def dry_run(self, wanted: MigrateVm, *, patient: bool = True) -> JsonObject:
+    async def dry_run(self, params: MigrateVm, *, patient: bool = True) -> JsonObject:
         """Check whether a migration is possible, and estimate its size and duration."""
-        vm, node, offer = await self._offered(wanted)
+        vm, node, offer = await self._resolve_offer(params)
         guest = self._power.guests.get(vm.id) if offer.running else None
         return await dry_run(
-            self._peers, self._hypervisor, wanted, node, offer, guest, patient=patient
+            self._peers, self._hypervisor, params, node, offer, guest, patient=patient
         )
 
-    async def load(self, wanted: MigrateVm) -> Load:
+    async def estimate_load(self, params: MigrateVm) -> Load:
         """Return the bytes that a migration would send."""
-        vm, node, offer = await self._offered(wanted)
+        vm, node, offer = await self._resolve_offer(params)
         response, _ = await self._send_offer(node, offer, dry_run=True, report=True)
         guest = self._power.guests.get(vm.id)
-        return await load_of(self._hypervisor, node, offer, response, guest)
+        return await estimate_load(self._hypervisor, node, offer, response, guest)
 
     async def _send_offer(
         self, node: Node, offer: Offer, *, dry_run: bool = False, report: bool = False
@@ -196,21 +198,21 @@ class MigrationSource:
         response = await OFFER.call(self._peers, node.id, request)
         return response, files_to_send(offer, response, node.name)
 
-    async def _offered(self, wanted: MigrateVm) -> tuple[Vm, Node, Offer]:
-        vm = self._inventory.machine(wanted.vm)
-        node = await self._peers.find(wanted.to)
-        return vm, node, await self._offer(vm, node, offline=wanted.offline)
+    async def _resolve_offer(self, params: MigrateVm) -> tuple[Vm, Node, Offer]:
+        vm = self._inventory.find_vm(params.vm)
+        node = await self._peers.find(params.to)
+        return vm, node, await self._build_offer(vm, node, offline=params.offline)
 
-    async def _offer(self, vm: Vm, node: Node, *, offline: bool) -> Offer:
-        offer = await self._describe(vm, node, offline=offline)
-        return await self._storage.describe(offer, node)
+    async def _build_offer(self, vm: Vm, node: Node, *, offline: bool) -> Offer:
+        offer = await self._describe_vm(vm, node, offline=offline)
+        return await self._storage.add_shared_pools(offer, node)
 
-    async def _describe(self, vm: Vm, node: Node, *, offline: bool) -> Offer:
+    async def _describe_vm(self, vm: Vm, node: Node, *, offline: bool) -> Offer:
         """Describe a VM for a migration offer. Raises VmError if it cannot leave this node."""
-        check_here(vm)
+        check_not_handed_over(vm)
         await self._pools.require_present(pools_of(vm, self._inventory.images))
         guest = None if offline else self._power.guests.get(vm.id)
-        facts = await self._hypervisor.facts()
+        facts = await self._hypervisor.capabilities()
         accelerator = facts.accelerator.name
         described = vm
         if guest is not None:
@@ -218,7 +220,7 @@ class MigrationSource:
             # Offer the running hardware, not that of the next start.
             described = vm.with_hardware(await self._hypervisor.hardware(vm))
         for spec in (vm, described):
-            await check_node_holds(self._peers, node, spec, f"cannot migrate {vm.name}")
+            await check_spec_supported(self._peers, node, spec, f"cannot migrate {vm.name}")
         known = self._inventory.images
         if blockers := migration_blockers(described, known):
             raise VmConflictError(
@@ -235,9 +237,9 @@ class MigrationSource:
             if drive_of(disk).writable:
                 driver, image = driver_for(self._pools, disk.pool), known.get(disk.image or "")
                 used_bytes[disk.id] = await driver.used_bytes([disk.file])
-                if image is not None and await transfer.is_directly_on(self._pools, disk, image):
+                if image is not None and await transfer.is_backed_by(self._pools, disk, image):
                     stands_on[disk.id] = image.id
-        cpu = await cpu_of(guest, described.cpu_model) if guest is not None else None
+        cpu = await query_guest_cpu(guest, described.cpu_model) if guest is not None else None
         return Offer(
             move=new_id(),
             machine=described,
@@ -268,66 +270,68 @@ class MigrationSource:
     # --- Migrating ---------------------------------------------------------------------------------
 
     async def _serve_leaving(self, node: str, request: LeavingRequest) -> LeavingResponse:
-        if request.move in self._moves and (id := request.damaged):
+        if request.move in self._migrations and (id := request.damaged):
             image = self._inventory.images.get(id)
-            self._moves[request.move] = VmError(
+            self._migrations[request.move] = VmError(
                 f"the destination cannot read its copy of image {image.name if image else id}",
                 why=request.why,
                 remedy="check the destination's disk; if no VM there uses the image, delete it and import it again",
             )
-        under_way = request.move in self._moves or request.move in self._storage.probing
+        under_way = request.move in self._migrations or request.move in self._storage.probing
         return LeavingResponse(under_way=under_way)
 
     async def _migrate(self, task: TaskContext, arguments: Migrate) -> None:
         move = new_id()
-        self._moves[move] = None
+        self._migrations[move] = None
         try:
             node = Node(arguments.node, arguments.node_name)
             async with watch_destination(self._peers, node, move) as watch:
-                with promises.sharing(self._peers, move, task.task.subject, arguments) as flow:
-                    result = await self._move(task, arguments, move, watch, flow)
+                with promises.reserve_bandwidth(
+                    self._peers, move, task.task.subject, arguments
+                ) as flow:
+                    result = await self._transfer_vm(task, arguments, move, watch, flow)
         except BaseException as exc:
-            vm = self._inventory.machines.get(arguments.id)
+            vm = self._inventory.vms.get(arguments.id)
             # After the handover, the result is unknown until the destination responds.
             if vm is None or vm.move is None or vm.move.id != move:
-                metrics.MOVES.inc("cancelled" if task.cancelled else "failed")
-            if isinstance(exc, Exception) and (wrong := self._moves[move]):
-                raise wrong from exc
+                metrics.MIGRATIONS.inc("cancelled" if task.cancelled else "failed")
+            if isinstance(exc, Exception) and (reported := self._migrations[move]):
+                raise reported from exc
             raise
         finally:
-            del self._moves[move]
-        metrics.MOVES.inc("done")
+            del self._migrations[move]
+        metrics.MIGRATIONS.inc("done")
         metrics.SECONDS.observe(result["seconds"])
         if "downtime_seconds" in result:
             metrics.DOWNTIME.observe(result["downtime_seconds"])
 
-    async def _move(
+    async def _transfer_vm(
         self,
         task: TaskContext,
         arguments: Migrate,
         id: str,
         watch: DestinationWatch,
-        flow: MoveFlow,
+        flow: MigrationFlow,
     ) -> JsonObject:
         node = Node(arguments.node, arguments.node_name)
-        check_here(self._inventory.machine(arguments.id))
+        check_not_handed_over(self._inventory.find_vm(arguments.id))
         await self._restores.clean_up_now(task, arguments.id)
-        vm = self._inventory.machine(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
         began = trio.current_time()
         move = Move(id=id, node=node.id, node_name=node.name, state="leaving")
         stopped = vm.id not in self._power.guests
         await task.record_undo(Stay(id=vm.id, move=move, stopped=stopped))
         if arguments.offline and not stopped:
             # Check again after queueing, so that no guest is shut down for a refused migration.
-            trial = await self._offer(vm, node, offline=True)
+            trial = await self._build_offer(vm, node, offline=True)
             await self._send_offer(node, trial, dry_run=True)
             task.progress("waiting for the guest to shut down")
             await self._power.stop(
-                vm, force=False, within=scaled_seconds(SHUTDOWN_SECONDS, vm.memory_bytes)
+                vm, force=False, timeout_seconds=scaled_seconds(SHUTDOWN_SECONDS, vm.memory_bytes)
             )
             stopped = True
             await task.record_undo(Stay(id=vm.id, move=move, stopped=stopped))
-        offer = await self._offer(vm, node, offline=stopped)
+        offer = await self._build_offer(vm, node, offline=stopped)
         offer = offer.model_copy(update={"move": move.id, "drained": arguments.drained})
         accepted, files = await self._send_offer(node, offer)
         for image in offer.images:
@@ -358,50 +362,50 @@ class MigrationSource:
         if guest is None:
             # QEMU can mirror disks without running the guest.
             guest = await self._power.open_disks(vm)
-        await guest.reached(START_DEADLINE)
+        await guest.wait_connected(START_TIMEOUT_SECONDS)
         move = move.model_copy(update={"shared": tuple(sorted(shared))})
         mirrors = await mirrors_of(self._pools, guest, vm, prepared.changes_only, shared)
-        terms = Terms(arguments.max_downtime, arguments.limit_bps)
+        terms = MigrationLimits(arguments.max_downtime, arguments.limit_bps)
         result: JsonObject = {"id": vm.id, "name": vm.name, "node": node.name}
         dial = partial(self._peers.open_stream, node.id, f"vm.disk.{move.id}")
         async with (
-            mirroring.reaching(guest.directory, dial) as socket,
+            mirroring.proxy_socket(guest.directory, dial) as socket,
             contextlib.AsyncExitStack() as sending,
         ):
-            await mirroring.begin(guest, mirrors, socket)
+            await mirroring.start_mirrors(guest, mirrors, socket)
             copied = 0
 
-            def tell(done: int, total: int) -> None:
+            def report_progress(done: int, total: int) -> None:
                 nonlocal copied
                 metrics.BYTES.inc("disks", by=max(0, done - copied))
                 copied = done
                 task.progress("copying disks", done, total, "bytes")
 
-            await mirroring.until_equal(guest, mirrors, tell)
+            await mirroring.wait_ready(guest, mirrors, report_progress)
             held = False
             memory_began = trio.current_time()
             if stopped:
-                await mirroring.end(guest)
+                await mirroring.complete_mirrors(guest)
                 # The destination may start the VM at once, and a disk allows only one writer.
-                await self._power.stop(vm, force=True, within=0)
+                await self._power.stop(vm, force=True, timeout_seconds=0)
             else:
-                held = await live_layers.hold(guest)
+                held = await overlays.mark_paused(guest)
                 memory = self._sending_memory(task, guest, node, move, terms, indexes, flow)
                 result |= await sending.enter_async_context(memory)
             # From here on the destination may own the VM, so only its response counts.
             watch.stop()
             # Record the handover first, so that even a restarted source does not run the VM.
-            await self._inventory.modify(vm.id, partial(_handed_over, offer, move))
+            await self._inventory.modify(vm.id, partial(_mark_handed_over, offer, move))
             asked_at = trio.current_time()
             take = TakeRequest(move=move.id, id=vm.id, goes_on=held)
             taken = await TAKE.call(self._peers, node.id, take)
             if not stopped:
-                went_on = asked_at + (taken.goes_on_after or trio.current_time() - asked_at)
-                still = went_on - guest.stopped_at if held else 0.0
-                result["downtime_seconds"] = round(still, 3)
-                result["memory_seconds"] = round(went_on - memory_began, 3)
+                resumed_at = asked_at + (taken.goes_on_after or trio.current_time() - asked_at)
+                downtime = resumed_at - guest.stopped_at if held else 0.0
+                result["downtime_seconds"] = round(downtime, 3)
+                result["memory_seconds"] = round(resumed_at - memory_began, 3)
         result["seconds"] = round(trio.current_time() - began, 3)
-        result |= promises.outcome(arguments.promise, flow)
+        result |= promises.promise_outcome(arguments.promise, flow)
         await self._remove_copy(task, vm, move, result)
         return result
 
@@ -411,7 +415,7 @@ class MigrationSource:
             await self._history.send_rest(vm, move)
             if guest := self._power.guests.get(vm.id):
                 guest.migrated_to = move.node_name
-            await self._power.stop(vm, force=True, within=0)
+            await self._power.stop(vm, force=True, timeout_seconds=0)
             try:
                 copied = transfer.owned_pools(vm).difference(move.shared)
                 await self._pools.require_present(copied)
@@ -420,7 +424,7 @@ class MigrationSource:
                 text = "cannot delete the old disks of a migrated VM; run `novacron pool check`: %s"
                 log.error(text, exc, extra={"vm": vm.name})
             await task.commit(Remove("machine", vm.id), result=result)
-            self._inventory.dropped(vm.id)
+            self._inventory.uncache(vm.id)
 
     @contextlib.asynccontextmanager
     async def _sending_memory(
@@ -429,46 +433,46 @@ class MigrationSource:
         guest: Guest,
         node: Node,
         move: Move,
-        terms: Terms,
+        terms: MigrationLimits,
         indexes: Sequence[Path],
-        flow: MoveFlow,
+        flow: MigrationFlow,
     ) -> AsyncIterator[JsonObject]:
         """Send the guest's memory, then yield with the guest paused and memory and disks in sync.
 
         The streams close after the block, so that closing them adds no downtime.
         """
         await migration.prepare(guest, terms)
-        pace = RoundsPace()
+        pace = PrecopyEstimator()
 
-        def tell(rounds: Rounds) -> None:
+        def report_progress(rounds: RamProgress) -> None:
             if rounds.number > 1:
-                flow.close_in()
-            speed = pace.look(rounds.number, rounds.remaining_bytes, rounds.bytes_per_second)
+                flow.begin_final_phase()
+            speed = pace.update(rounds.number, rounds.remaining_bytes, rounds.bytes_per_second)
             done = rounds.total_bytes - rounds.remaining_bytes
             text = f"sending memory, round {rounds.number}"
             if rounds.slowed_percent > 1:
                 text += f", guest throttled by {rounds.slowed_percent} %"
             task.progress(text, done, rounds.total_bytes, "bytes", speed)
 
-        async def ask(read: int) -> int:
+        async def poll_found_pages(read: int) -> int:
             request = FoundRequest(move=move.id, read=read)
             return (await FOUND.call(self._peers, node.id, request)).read
 
         free = (await trio.to_thread.run_sync(ask_memory, Host()))["available_bytes"]
-        size = self._inventory.machine(guest.id).memory_bytes
+        size = self._inventory.find_vm(guest.id).memory_bytes
         budget = min(size, int((free or 0) * CACHE_SHARE))
-        window = short_window(self._peers.sees().get(node.id))
+        window = memory_window_bytes(self._peers.round_trips().get(node.id))
         stream = await self._peers.open_stream(node.id, f"vm.memory.{move.id}", window)
-        with self._admission.lending(budget):
+        with self._admission.reserving_migration_memory(budget):
             async with (
                 stream,
-                guest_memory.sending(
-                    stream, budget, terms.limit_bps, indexes, ask if indexes else None
+                guest_memory.send_memory(
+                    stream, budget, terms.limit_bps, indexes, poll_found_pages if indexes else None
                 ) as passage,
             ):
                 try:
-                    await migration.send(guest, passage, terms, tell)
-                    await mirroring.end(guest)
+                    await migration.send(guest, passage, terms, report_progress)
+                    await mirroring.complete_mirrors(guest)
                     await migration.finish(guest)
                 finally:
                     metrics.BYTES.inc("memory", by=passage.counts().wire_bytes)
@@ -477,9 +481,9 @@ class MigrationSource:
 
     # --- After an interruption ---------------------------------------------------------------------
 
-    async def _stay(self, step: Stay) -> None:
+    async def _roll_back_migration(self, step: Stay) -> None:
         """Resume the VM here, or, after a handover, queue a task that asks the destination."""
-        vm = self._inventory.machines.get(step.id)
+        vm = self._inventory.vms.get(step.id)
         if vm is None:
             return
         if vm.move is not None and vm.move.state == "leaving":
@@ -497,8 +501,8 @@ class MigrationSource:
     async def _resume(self, vm: Vm, *, stopped: bool) -> None:
         if stopped:
             # QEMU was started only to serve the disks.
-            await self._power.stop(vm, force=True, within=0)
-            if self._inventory.machine(vm.id).wanted == "running":
+            await self._power.stop(vm, force=True, timeout_seconds=0)
+            if self._inventory.find_vm(vm.id).wanted == "running":
                 start = StartTask(id=vm.id)
                 await self._tasks.enqueue(start, vm.name, holds=[vm.id], resumes=True)
             return
@@ -506,17 +510,17 @@ class MigrationSource:
         if guest is None:
             return
         with contextlib.suppress(VmUnresponsiveError):
-            await guest.reached(START_DEADLINE)
-            await live_layers.let_go(guest)
-            await mirroring.abandon(guest)
-            await migration.forget(guest)
+            await guest.wait_connected(START_TIMEOUT_SECONDS)
+            await overlays.recover_guest(guest)
+            await mirroring.cancel_mirrors(guest)
+            await migration.reset_capabilities(guest)
 
-    async def _settle(self, task: TaskContext, arguments: Settle) -> None:
+    async def _resolve_handover(self, task: TaskContext, arguments: Settle) -> None:
         """Poll the destination until it reports whether it took the VM over.
 
         Cancelling the task asserts that it never will, and the VM resumes here.
         """
-        vm = self._inventory.machines.get(arguments.id)
+        vm = self._inventory.vms.get(arguments.id)
         move = vm.move if vm is not None else None
         if vm is None or move is None or move.state != "leaving":
             await task.commit()  # An earlier task has settled it.
@@ -525,16 +529,16 @@ class MigrationSource:
             taken = await self._ask_whether_taken(task, vm, move)
         except trio.Cancelled:
             if task.cancelled:
-                metrics.MOVES.inc("cancelled")
+                metrics.MIGRATIONS.inc("cancelled")
                 with trio.CancelScope(shield=True):
-                    await self._take_back(arguments, overrule=True)
+                    await self._reclaim_vm(arguments, overrule=True)
             raise
-        metrics.MOVES.inc("done" if taken else "failed")
+        metrics.MIGRATIONS.inc("done" if taken else "failed")
         if taken:
             result = {"id": vm.id, "name": vm.name, "node": move.node_name}
             await self._remove_copy(task, vm, move, result)
             return
-        await self._take_back(arguments)
+        await self._reclaim_vm(arguments)
         await task.commit(result={"id": vm.id, "name": vm.name, "node": ""})
 
     async def _ask_whether_taken(self, task: TaskContext, vm: Vm, move: Move) -> bool:
@@ -548,13 +552,13 @@ class MigrationSource:
                 return (await WITHDRAW.call(self._peers, move.node, request)).taken
             await trio.sleep(RETRY_SECONDS)
 
-    async def _take_back(self, arguments: Settle, *, overrule: bool = False) -> None:
+    async def _reclaim_vm(self, arguments: Settle, *, overrule: bool = False) -> None:
         """Resume a VM on the source after a failed handover.
 
         *overrule* raises its generation above any that the destination assigned. Use it only when
         needed: it also outranks a `vm recover` done while this node was down.
         """
-        vm = self._inventory.machine(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
         recovered = overrule and await self._was_recovered(vm)
         generation = vm.generation
         if overrule and not recovered:
@@ -585,7 +589,7 @@ class MigrationSource:
         return any(known is None or taken.at != known.at for taken in takeovers)
 
 
-def _handed_over(offer: Offer, move: Move, vm: Vm) -> Vm:
+def _mark_handed_over(offer: Offer, move: Move, vm: Vm) -> Vm:
     """Return the VM marked as leaving. Raises VmConflictError if it was force-stopped meanwhile."""
     if vm.wanted != offer.machine.wanted:
         raise VmConflictError(

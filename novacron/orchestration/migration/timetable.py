@@ -5,23 +5,23 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from novacron.component import JsonObject
-from novacron.dwcp.pba.outlook import Band
+from novacron.dwcp.pba.forecasts import Band
 from novacron.errors import NovaCronError
-from novacron.orchestration.migration.forecast import duration, link_band
+from novacron.orchestration.migration.forecast import estimate_duration, link_band
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import MigrateVm
 
-FAR = 4
+SLOW_LINK_FACTOR = 4
 """How many times slower a link must be to override the placement ranking."""
 
 
-async def far_nodes(peers: Peers, nodes: Iterable[str], size: int) -> set[str]:
+async def slow_link_nodes(peers: Peers, nodes: Iterable[str], size: int) -> set[str]:
     """Return the *nodes* whose links are far slower than the best; unsampled links are ignored."""
     pba = peers.pba
-    known = {node: band for node in nodes if pba and (band := await pba.rate(node, size))}
+    known = {node: band for node in nodes if pba and (band := await pba.predict_rate(node, size))}
     best = max((band.low for band in known.values()), default=0.0)
-    return {node for node, band in known.items() if band.high * FAR < best}
+    return {node for node, band in known.items() if band.high * SLOW_LINK_FACTOR < best}
 
 
 class Timetable:
@@ -30,20 +30,20 @@ class Timetable:
     def __init__(self, peers: Peers, migration: MigrationSource) -> None:
         self._peers = peers
         self._migration = migration
-        self._tried: dict[str, Band] = {}
+        self._probed: dict[str, Band] = {}
 
-    async def of(self, machine: str, node: Node | None) -> JsonObject:
+    async def estimate(self, vm: str, node: Node | None) -> JsonObject:
         unknown = {"seconds_low": None, "seconds_high": None}
         if node is None:
             return unknown
         try:
-            load = await self._migration.load(MigrateVm(vm=machine, to=node.id))
-            band = self._tried.get(node.id)
+            load = await self._migration.estimate_load(MigrateVm(vm=vm, to=node.id))
+            band = self._probed.get(node.id)
             if band is None:
                 band, predicted = await link_band(self._peers, node.id, load.size, patient=False)
                 if not predicted:
-                    self._tried[node.id] = band
+                    self._probed[node.id] = band
         except NovaCronError:  # e.g. an older release; the plan is valid without times
             return unknown
-        low, _, high = duration(load, band)
+        low, _, high = estimate_duration(load, band)
         return {"seconds_low": low, "seconds_high": high}

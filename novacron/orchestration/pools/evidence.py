@@ -10,10 +10,10 @@ import trio
 from novacron.errors import NovaCronError
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.pools.sharing import POOL_IDENTITY, IdentityRequest
-from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.tasks.queue import Tasks
 from novacron.vm.devices.registry import drive_of
-from novacron.vm.storage.images import image_file
+from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.volumes import directory_of
 
 PEER_TIMEOUT_SECONDS = 5.0
@@ -36,7 +36,7 @@ class NodeEvidence:
             for image in self._inventory.images.values()
             if image.pool == pool
         }
-        for vm in self._inventory.machines.values():
+        for vm in self._inventory.vms.values():
             if not any(disk.pool == pool and drive_of(disk).writable for disk in vm.disks):
                 continue
             arriving = vm.move is not None and vm.move.state == "arriving"
@@ -49,7 +49,7 @@ class NodeEvidence:
         """Return the identity that any connected peer has for *pool*, or an empty string."""
         identities: list[str] = []
 
-        async def ask(node: str) -> None:
+        async def query(node: str) -> None:
             # A node that is down or runs an older release is no evidence either way.
             with contextlib.suppress(NovaCronError):
                 response = await POOL_IDENTITY.call(self._peers, node, IdentityRequest(pool=pool))
@@ -59,6 +59,6 @@ class NodeEvidence:
 
         with trio.move_on_after(PEER_TIMEOUT_SECONDS):
             async with trio.open_nursery() as nursery:
-                for node in self._peers.sees():
-                    nursery.start_soon(ask, node)
+                for node in self._peers.round_trips():
+                    nursery.start_soon(query, node)
         return identities[0] if identities else ""

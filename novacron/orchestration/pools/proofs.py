@@ -17,7 +17,7 @@ from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.pools.sharing import POOL_IDENTITY, IdentityRequest, PoolSharing
-from novacron.orchestration.stored_records import load_records
+from novacron.tasks.stored_records import load_records
 from novacron.vm.spec import Stored
 from novacron.vm.storage.pools import Pool, Pools
 
@@ -46,7 +46,7 @@ class SharingProofs:
         self._sharing = sharing
         self._peers = peers
 
-    async def doubt(self, pool: Pool, node: str, node_stamp: str) -> str:
+    async def mismatch_reason(self, pool: Pool, node: str, node_stamp: str) -> str:
         """Return why *pool* may be only a copy of the storage of *node*, or an empty string."""
         own_stamp = self._pools.stamp(pool)
         proofs = {one.node: one for one in await self._load(pool) if one.own_stamp == own_stamp}
@@ -78,10 +78,10 @@ class SharingProofs:
 
         async with trio.open_nursery() as nursery:
             while True:
-                for node in self._peers.sees().keys() & nodes():
+                for node in self._peers.round_trips().keys() & nodes():
                     for pool in self._pools.all():
-                        wanted = pool.shared and self._pools.status(pool).state == "available"
-                        if wanted and trio.current_time() >= due.get((pool.name, node), 0.0):
+                        eligible = pool.shared and self._pools.status(pool).state == "available"
+                        if eligible and trio.current_time() >= due.get((pool.name, node), 0.0):
                             due[pool.name, node] = float("inf")
                             nursery.start_soon(renew, pool, node)
                 await trio.sleep(POLL_INTERVAL_SECONDS)

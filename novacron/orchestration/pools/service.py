@@ -12,11 +12,11 @@ from novacron.errors import NovaCronError
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.pools.proofs import SharingProofs
 from novacron.orchestration.pools.sharing import PoolSharing
-from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.trash.store import TrashStore
+from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmError
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pool_check import Finding, compare
@@ -32,7 +32,7 @@ class PoolService:
         pools: Pools,
         inventory: Inventory,
         tasks: Tasks,
-        layers: Layers,
+        overlays: Overlays,
         trash: TrashStore,
         sharing: PoolSharing,
         proofs: SharingProofs,
@@ -42,7 +42,7 @@ class PoolService:
         self._pools = pools
         self._inventory = inventory
         self._tasks = tasks
-        self._layers = layers
+        self._overlays = overlays
         self._trash = trash
         self._sharing = sharing
         self._proofs = proofs
@@ -94,7 +94,7 @@ class PoolService:
 
     def _finding_view(self, finding: Finding, repaired: bool) -> JsonObject:
         view = finding._asdict()
-        vm = self._inventory.machines.get(view.pop("owner"))
+        vm = self._inventory.vms.get(view.pop("owner"))
         return {**view, "vm": vm.name if vm else None, "repaired": repaired}
 
     async def _findings(self, pool: Pool) -> list[Finding]:
@@ -112,20 +112,20 @@ class PoolService:
 
     async def _scan(self, pool: Pool) -> list[Finding]:
         inventory = self._inventory
-        vms, images, claimed = dict(inventory.machines), dict(inventory.images), self._claimed()
+        vms, images, claimed = dict(inventory.vms), dict(inventory.images), self._busy_ids_text()
         findings = await self._pools.in_thread(
             pool, partial(compare, list(vms.values()), list(images.values()))
         )
-        claimed += self._claimed()
+        claimed += self._busy_ids_text()
         return [
             finding
             for finding in findings
             if finding.owner not in claimed
-            and vms.get(finding.owner) is inventory.machines.get(finding.owner)
+            and vms.get(finding.owner) is inventory.vms.get(finding.owner)
             and images.get(finding.owner) is inventory.images.get(finding.owner)
         ]
 
-    def _claimed(self) -> str:
+    def _busy_ids_text(self) -> str:
         """Return text containing the ids of the VMs and images whose files are in flux."""
         tasks = [
             (task.holds, task.arguments, [step.arguments for step in task.undo])
@@ -133,7 +133,7 @@ class PoolService:
         ]
         migrating = [
             vm.id
-            for vm in self._inventory.machines.values()
+            for vm in self._inventory.vms.values()
             if vm.move is not None and vm.move.state != "arrived"
         ]
         return json.dumps([tasks, migrating, [one.id for one in self._inventory.unreadable]])
@@ -141,12 +141,10 @@ class PoolService:
     async def _without_foreign(self, pool: Pool, findings: list[Finding]) -> list[Finding]:
         """Drop findings about files that another node may own, or that are backing files."""
         if pool.shared:
-            gone = {id for id in {one.owner for one in findings} if await self._may_have_left(id)}
-            findings = [one for one in findings if one.owner not in gone]
+            moved = {id for id in {one.owner for one in findings} if await self._may_have_moved(id)}
+            findings = [one for one in findings if one.owner not in moved]
         unowned = [
-            one
-            for one in findings
-            if one.kind == "orphan" and one.owner not in self._inventory.machines
+            one for one in findings if one.kind == "orphan" and one.owner not in self._inventory.vms
         ]
         if unowned and await self.may_be_shared(pool):
             foreign = set(unowned)
@@ -159,7 +157,7 @@ class PoolService:
             }
         return [one for one in findings if one not in foreign]
 
-    async def _may_have_left(self, vm_id: str) -> bool:
+    async def _may_have_moved(self, vm_id: str) -> bool:
         """Return whether another node may own the VM, so that the local record may be stale."""
         try:
             await self._fence.confirm_owner(vm_id)
@@ -182,12 +180,12 @@ class PoolService:
 
     async def _repair(self, pool: Pool, findings: list[Finding]) -> None:
         if orphans := [one.file for one in findings if one.kind == "orphan"]:
-            await self._trash.keep_orphans(pool.name, orphans)
+            await self._trash.add_orphans(pool.name, orphans)
         unmerged = [one.owner for one in findings if one.kind == "unmerged"]
         for id in unmerged:
-            if vm := self._inventory.machines.get(id):
-                await self._layers.merge_later(vm, ())
+            if vm := self._inventory.vms.get(id):
+                await self._overlays.merge_later(vm, ())
         with trio.move_on_after(MERGE_WAIT_SECONDS):
             for id in unmerged:
                 while active := self._tasks.active(id):
-                    await self._tasks.ended(active[0].id)
+                    await self._tasks.wait_ended(active[0].id)

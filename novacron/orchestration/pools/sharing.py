@@ -60,7 +60,7 @@ class PoolSharing:
           UnknownRequestError: the node runs a release without probes.
           NetworkError: the node does not respond.
         """
-        async with probes.placed(self._pools, self._pools.get(pool)) as name:
+        async with probes.temporary_probe(self._pools, self._pools.get(pool)) as name:
             request = ProbeRequest(pool=pool, probe=name)
             response = await POOL_PROBE.call(
                 self._peers, node, request, timeout_seconds=PROBE_TIMEOUT_SECONDS
@@ -80,7 +80,7 @@ class PoolSharing:
 
         async def search(pool: Pool) -> None:
             with contextlib.suppress(PoolUnavailableError):
-                if await self._pools.in_thread(pool, partial(probes.is_in, request.probe)):
+                if await self._pools.in_thread(pool, partial(probes.probe_exists, request.probe)):
                     found.append(pool.name)
 
         async with trio.open_nursery() as nursery:

@@ -10,7 +10,7 @@ from typing import Final
 from pydantic import Field
 
 from novacron.database.host_records import HostRecords
-from novacron.orchestration.stored_records import UnreadableRecord, load_records
+from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.vm.devices.firmware import VARIABLES_NAME
 from novacron.vm.spec import Image, Stored, Vm
 
@@ -71,7 +71,7 @@ class ReplicaIndex:
         """Return the last complete round of each replica."""
         return [one.round for one in self.by_vm.values() if one.round is not None]
 
-    def changed(self, vm_id: str) -> None:
+    def notify_changed(self, vm_id: str) -> None:
         """Notify subscribers that a VM's replica record has changed."""
         for callback in self.on_change:
             callback(vm_id)

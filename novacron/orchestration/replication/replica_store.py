@@ -37,11 +37,11 @@ from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.vm.devices.registry import state_files
 from novacron.vm.devices.state_files import write as write_state_file
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
-from novacron.vm.live.point_in_time import written
+from novacron.vm.live.point_in_time import data_disks
 from novacron.vm.spec import NAME_PATTERN, Disk, Vm
 from novacron.vm.storage import replica_files, transfer, volumes
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.images import image_file
+from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import LOCAL, Pools
 from novacron.vm.versions import SPEC_VERSION, check_receiver
 
@@ -67,17 +67,17 @@ class ReplicaStore:
         self._fetcher = fetcher
         self._index = index
         self._replicas = index.by_vm
-        self._changed = index.changed
-        self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
-        self._coming: dict[str, tuple[str, trio.CancelScope]] = {}
+        self._changed = index.notify_changed
+        self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
+        self._incoming: dict[str, tuple[str, trio.CancelScope]] = {}
         """Stream service and cancel scope of each expected or active round."""
         self._failures: dict[str, str] = {}
 
     def serve(self) -> None:
         """Start serving replication requests. Call after the index is loaded."""
-        BEGIN.serve(self._peers, self._begin)
-        FIND.serve(self._peers, self._find)
-        DROP.serve(self._peers, self._drop)
+        BEGIN.serve(self._peers, self._serve_begin)
+        FIND.serve(self._peers, self._serve_find)
+        DROP.serve(self._peers, self._serve_drop)
 
     def rounds(self) -> list[Round]:
         """Return the last complete round of each replica."""
@@ -85,41 +85,43 @@ class ReplicaStore:
 
     # --- Requests from the VM's node ----- ----------------------------------------------------------
 
-    async def _begin(self, node: str, offered: Round) -> BeginResponse:
+    async def _serve_begin(self, node: str, offered: Round) -> BeginResponse:
         """Begin a replication round; return its stream service and the disks already stored."""
-        round = await self._with_own_pools(offered)
-        id, disks = round.machine.id, written(round.machine)
+        round = await self._map_to_local_pools(offered)
+        id, disks = round.machine.id, data_disks(round.machine)
         for disk in disks:
-            await self._check_room(disk)
-        async with self._turn(id):
-            if id in self._inventory.machines:
+            await self._check_free_space(disk)
+        async with self._lock_replica(id):
+            if id in self._inventory.vms:
                 raise VmConflictError(
                     f"this node cannot hold a replica of {round.machine.name}",
                     why="the VM itself is on this node",
                     remedy="find the VM with `novacron vm list`",
                 )
             self._failures.pop(id, None)
-            last = await self._folded(id)
-            await self._keep(Replica(id=id, owner=node, round=last))
-            known = [disk.id for disk in disks if last and await self._has(last, disk)]
+            last = await self._commit_last_round(id)
+            await self._save_replica(Replica(id=id, owner=node, round=last))
+            known = [disk.id for disk in disks if last and await self._has_base_copy(last, disk)]
             service, scope = f"vm.replica.{secrets.token_hex(16)}", trio.CancelScope()
-            self._coming[id] = service, scope
-            self._peers.serve_streams(service, partial(self._serve, node, round, known, scope))
+            self._incoming[id] = service, scope
+            self._peers.serve_streams(
+                service, partial(self._serve_round, node, round, known, scope)
+            )
         return BeginResponse(
             service=service, moment=last.moment if last else "", known=tuple(known)
         )
 
-    async def _find(self, node: str, request: ReplicaRef) -> FindResponse:
+    async def _serve_find(self, node: str, request: ReplicaRef) -> FindResponse:
         held = request.id in self._replicas
         return FindResponse(held=held, why=self._failures.get(request.id, ""))
 
-    async def _drop(self, node: str, request: ReplicaRef) -> Empty:
+    async def _serve_drop(self, node: str, request: ReplicaRef) -> Empty:
         replica = self._replicas.get(request.id)
         if replica is not None and replica.owner == node:
             await self.remove(replica.id)
         return Empty()
 
-    async def _with_own_pools(self, round: Round) -> Round:
+    async def _map_to_local_pools(self, round: Round) -> Round:
         """Map a round to this node's pools. Raises VmError if it cannot hold the replica."""
         vm = round.machine
         check_receiver(vm, SPEC_VERSION, f"cannot replicate {vm.name}", "the replica's node")
@@ -142,18 +144,20 @@ class ReplicaStore:
         here = {"pool": private.get(vm.pool, LOCAL), "disks": tuple(disks)}
         return round.model_copy(update={"machine": vm.model_copy(update=here)})
 
-    async def _has(self, last: Round, disk: Disk) -> bool:
+    async def _has_base_copy(self, last: Round, disk: Disk) -> bool:
         """Return whether the stored copy of *disk* can be the base of an incremental round."""
         return await replica_files.exists(self._pools, last.machine.id, disk) and any(
             one.id == disk.id and one.size_bytes <= disk.size_bytes for one in last.machine.disks
         )
 
-    async def _check_room(self, disk: Disk) -> None:
-        await self._pools.require(self._pools.get(disk.pool), blocks.STRETCH, "a replica")
+    async def _check_free_space(self, disk: Disk) -> None:
+        await self._pools.require_space(
+            self._pools.get(disk.pool), blocks.SPACE_CHECK_BYTES, "a replica"
+        )
 
     # --- A round -----------------------------------------------------------------------------------
 
-    async def _serve(
+    async def _serve_round(
         self,
         node: str,
         round: Round,
@@ -169,46 +173,52 @@ class ReplicaStore:
                 held = HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
                 source = Source(Node(node, round.node_name), held)
                 await self._fetcher.fetch(source, f"node:{node}")
-            async with self._turns[id]:
+            async with self._locks[id]:
                 if scope.cancel_called:
                     return
                 with scope:
-                    await self._receive(round, known, stream)
+                    await self._receive_disks(round, known, stream)
                 if scope.cancelled_caught:
                     return
-                self._cut(id)
-                await self._keep(Replica(id=id, owner=node, round=round, folded=False))
+                self._abort_round(id)
+                await self._save_replica(Replica(id=id, owner=node, round=round, folded=False))
                 with contextlib.suppress(trio.BrokenResourceError):
                     await blocks.confirm(stream)
-                await self._folded(id)
-        except blocks.FAILURES as exc:
+                await self._commit_last_round(id)
+        except blocks.ROUND_ERRORS as exc:
             if not isinstance(exc, trio.BrokenResourceError):
-                self._failures[id] = blocks.reason(exc)
+                self._failures[id] = blocks.describe_failure(exc)
             log.info(
-                "replication interrupted: %s", blocks.reason(exc), extra={"vm": round.machine.name}
+                "replication interrupted: %s",
+                blocks.describe_failure(exc),
+                extra={"vm": round.machine.name},
             )
 
-    async def _receive(self, round: Round, known: list[str], stream: trio.abc.Stream) -> None:
-        id, disks = round.machine.id, written(round.machine)
+    async def _receive_disks(self, round: Round, known: list[str], stream: trio.abc.Stream) -> None:
+        id, disks = round.machine.id, data_disks(round.machine)
         async with contextlib.AsyncExitStack() as stack:
             exports = []
             for disk in disks:
-                opened = replica_files.writing(self._pools, id, disk, anew=disk.id not in known)
+                opened = replica_files.writing(
+                    self._pools, id, disk, from_scratch=disk.id not in known
+                )
                 exports.append(await stack.enter_async_context(opened))
-            await blocks.receive(stream, exports, lambda number: self._check_room(disks[number]))
+            await blocks.receive(
+                stream, exports, lambda number: self._check_free_space(disks[number])
+            )
 
-    def _cut(self, id: str) -> None:
-        if id in self._coming:
-            service, scope = self._coming.pop(id)
+    def _abort_round(self, id: str) -> None:
+        if id in self._incoming:
+            service, scope = self._incoming.pop(id)
             self._peers.stop_streams(service)
             scope.cancel()
 
     @contextlib.asynccontextmanager
-    async def _turn(self, id: str) -> AsyncIterator[None]:
+    async def _lock_replica(self, id: str) -> AsyncIterator[None]:
         """Lock a replica for exclusive use, aborting any incomplete round."""
-        self._cut(id)
-        async with self._turns[id]:
-            self._cut(id)
+        self._abort_round(id)
+        async with self._locks[id]:
+            self._abort_round(id)
             try:
                 yield
             except OSError as exc:
@@ -216,17 +226,17 @@ class ReplicaStore:
                     "cannot use the files of a replica", why=str(exc), remedy="check the pool"
                 ) from exc
 
-    async def _folded(self, id: str) -> Round | None:
+    async def _commit_last_round(self, id: str) -> Round | None:
         """Merge the last complete round into the replica's files if needed, and return it."""
         replica = self._replicas.get(id)
         if replica is None or replica.round is None:
             return None
         if not replica.folded:
-            await replica_files.fold(self._pools, id, written(replica.round.machine))
-            await self._keep(replica.model_copy(update={"folded": True}))
+            await replica_files.commit_round(self._pools, id, data_disks(replica.round.machine))
+            await self._save_replica(replica.model_copy(update={"folded": True}))
         return replica.round
 
-    async def _keep(self, replica: Replica) -> None:
+    async def _save_replica(self, replica: Replica) -> None:
         if self._replicas.get(replica.id) != replica:
             with trio.CancelScope(shield=True):
                 put = Put(KIND, replica.id, None, replica.model_dump_json())
@@ -238,9 +248,9 @@ class ReplicaStore:
         """Delete a VM's replica, if there is one."""
         if id not in self._replicas:
             return
-        async with self._turn(id):
+        async with self._lock_replica(id):
             if replica := self._replicas.get(id):
-                await self._keep(Replica(id=id, owner=replica.owner))
+                await self._save_replica(Replica(id=id, owner=replica.owner))
                 await replica_files.remove(self._pools, id)
                 await self._records.apply(Remove(KIND, id))
                 del self._replicas[id]
@@ -250,46 +260,46 @@ class ReplicaStore:
     # --- Using a replica -- -------------------------------------------------------------------------
 
     @contextlib.asynccontextmanager
-    async def held(self, machine: Vm) -> AsyncIterator[tuple[Vm, Round]]:
+    async def open_replica(self, vm: Vm) -> AsyncIterator[tuple[Vm, Round]]:
         """Lock a replica and yield the spec of a VM that runs from it. Raises VmError."""
-        async with self._turn(machine.id):
-            round = await self._folded(machine.id)
+        async with self._lock_replica(vm.id):
+            round = await self._commit_last_round(vm.id)
             if round is None:
                 raise VmUnavailableError(
-                    f"{machine.name} cannot run on this node",
+                    f"{vm.name} cannot run on this node",
                     why="this node has no replica of the VM",
                     remedy="bring the VM's node back",
                 )
-            machine = self._fitted(machine, round)
-            for disk in written(machine):
+            vm = self._spec_from_replica(vm, round)
+            for disk in data_disks(vm):
                 # An interrupted promotion may already have moved some disks.
-                moved = not await self._has(round, disk)
-                file = disk.file if moved else replica_files.whole_file(machine.id, disk)
+                moved = not await self._has_base_copy(round, disk)
+                file = disk.file if moved else replica_files.replica_file(vm.id, disk)
                 await driver_for(self._pools, disk.pool).prepare(file)
-            yield machine, round
+            yield vm, round
 
     @contextlib.asynccontextmanager
-    async def promoted(self, machine: Vm) -> AsyncIterator[tuple[Vm, Round]]:
+    async def promote_replica(self, vm: Vm) -> AsyncIterator[tuple[Vm, Round]]:
         """Turn a replica's files into the VM's disks; the block must register the VM."""
-        async with self.held(machine) as (machine, round):
-            await self.make_small_files(machine, round)
-            for disk in written(machine):
-                if await self._has(round, disk):
-                    await replica_files.promote(self._pools, machine.id, disk)
-            yield machine, round
+        async with self.open_replica(vm) as (vm, round):
+            await self.create_support_files(vm, round)
+            for disk in data_disks(vm):
+                if await self._has_base_copy(round, disk):
+                    await replica_files.promote(self._pools, vm.id, disk)
+            yield vm, round
         # Leftovers are removed once the VM has a new replica.
         with contextlib.suppress(NovaCronError):
-            await self.remove(machine.id)
+            await self.remove(vm.id)
 
-    async def make_small_files(self, machine: Vm, round: Round) -> None:
+    async def create_support_files(self, vm: Vm, round: Round) -> None:
         """Create the VM's directory, seed ISO and state files."""
-        seeds = tuple(disk for disk in machine.disks if disk.kind == "seed")
-        await self._provisioner.make_files(machine.model_copy(update={"disks": seeds}))
-        for file in state_files(machine):
+        seeds = tuple(disk for disk in vm.disks if disk.kind == "seed")
+        await self._provisioner.create_vm_files(vm.model_copy(update={"disks": seeds}))
+        for file in state_files(vm):
             if (content := round.state(file.name)) is not None:
                 await write_state_file(self._pools, file, content)
 
-    def _fitted(self, machine: Vm, round: Round) -> Vm:
+    def _spec_from_replica(self, vm: Vm, round: Round) -> Vm:
         then = round.machine
         images = {one.id: self._inventory.image(one.sha256) for one in round.images}
         disks = []
@@ -301,14 +311,14 @@ class ReplicaStore:
                 image = images[disk.image or ""]
                 here = {"file": image_file(image), "pool": image.pool, "image": image.id}
             elif disk.kind == "seed":
-                here = {"file": f"{volumes.directory_of(machine.id)}/seed.iso"}
+                here = {"file": f"{volumes.directory_of(vm.id)}/seed.iso"}
             else:
                 # A name unique to this round overwrites no disk left from an earlier run here, and
                 # an interrupted promotion finds it again.
-                file = volumes.new_name(machine.id, disk.name, f"{round.moment} {round.at}")
+                file = volumes.new_name(vm.id, disk.name, f"{round.moment} {round.at}")
                 here = {"file": file, "image": None}
             disks.append(disk.model_copy(update=here))
-        return machine.model_copy(
+        return vm.model_copy(
             update={
                 "pool": then.pool,
                 "disks": tuple(disks),

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from novacron.component import JsonObject
-from novacron.orchestration.references import find
 from novacron.orchestration.replication.replica_index import Round
 from novacron.orchestration.replication.replica_store import ReplicaStore
 from novacron.orchestration.requests import CloneReplica
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments, UndoStep
 from novacron.orchestration.vms.admission import Admission, Purpose
-from novacron.orchestration.vms.clones import copy_of
+from novacron.orchestration.vms.clones import clone_record
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.provisioner import Provisioner
-from novacron.vm.live.point_in_time import written
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.references import find
+from novacron.vm.live.point_in_time import data_disks
 from novacron.vm.spec import Vm
 from novacron.vm.storage import replica_files
 from novacron.vm.storage.drivers import driver_for
@@ -55,14 +55,14 @@ class Replicas:
     async def list(self) -> JsonObject:
         found = []
         for round in sorted(self._replica_store.rounds(), key=lambda one: one.machine.name.lower()):
-            machine, used = round.machine, 0
-            for disk in written(machine):
+            vm, used = round.machine, 0
+            for disk in data_disks(vm):
                 driver = driver_for(self._pools, disk.pool)
-                used += await driver.used_bytes([replica_files.whole_file(machine.id, disk)])
+                used += await driver.used_bytes([replica_files.replica_file(vm.id, disk)])
             found.append(
                 {
-                    "id": machine.id,
-                    "name": machine.name,
+                    "id": vm.id,
+                    "name": vm.name,
                     "source": round.node_name,
                     "copied_at": round.at,
                     "used_bytes": used,
@@ -75,25 +75,25 @@ class Replicas:
         await self._replica_store.remove(id)
         return {"deleted": id}
 
-    async def clone(self, wanted: CloneReplica, caller: str) -> Task:
+    async def clone(self, request: CloneReplica, caller: str) -> Task:
         """Create an independent VM from a replica; this needs no fencing."""
-        arguments = CloneReplicaTask(id=self._find(wanted.replica).machine.id)
-        self._admission.check_new(wanted.name)
-        await self._admission.names.check(wanted.name)
-        return await self._tasks.enqueue(arguments, wanted.name, caller=caller)
+        arguments = CloneReplicaTask(id=self._find(request.replica).machine.id)
+        self._admission.check_new(request.name)
+        await self._admission.names.check(request.name)
+        return await self._tasks.enqueue(arguments, request.name, caller=caller)
 
     async def _clone(self, task: TaskContext, arguments: CloneReplicaTask) -> None:
         inventory, pools = self._inventory, self._pools
         original = self._find(arguments.id).machine
-        async with self._replica_store.held(original) as (original, round):
+        async with self._replica_store.open_replica(original) as (original, round):
             alone = {"replicate_seconds": 0, "on_node_loss": "wait", "move": None}
-            clone = copy_of(original, task.task.subject).model_copy(update=alone)
+            clone = clone_record(original, task.task.subject).model_copy(update=alone)
             await self._admission.admit(clone, Purpose.CLONE)
             await task.record_undo(RemoveCloneFiles(machine=clone))
-            await self._replica_store.make_small_files(clone, round)
-            for disk, copy in zip(written(original), written(clone), strict=True):
+            await self._replica_store.create_support_files(clone, round)
+            for disk, copy in zip(data_disks(original), data_disks(clone), strict=True):
                 task.progress(f"copying {disk.name}")
-                source = Volume(disk.pool, replica_files.whole_file(original.id, disk))
+                source = Volume(disk.pool, replica_files.replica_file(original.id, disk))
                 await driver_for(pools, disk.pool).copy_from(copy.file, source)
         result = {"id": clone.id, "name": clone.name, "copied_at": round.at}
         async with self._admission.names.reserving(clone.name, clone.id):
@@ -101,7 +101,7 @@ class Replicas:
             inventory.cache(clone)
 
     async def _remove_clone_files(self, step: RemoveCloneFiles) -> None:
-        if step.machine.id not in self._inventory.machines:
+        if step.machine.id not in self._inventory.vms:
             await self._provisioner.remove_files(step.machine)
 
     def _find(self, reference: str) -> Round:

@@ -23,11 +23,11 @@ from novacron.vm.devices.state_files import read as read_state_file
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import point_in_time
-from novacron.vm.live.point_in_time import View, fingerprint, written
+from novacron.vm.live.point_in_time import DiskView, data_disks, fingerprint
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
 
-SOON: Final = 5.0
+REPLY_TIMEOUT_SECONDS: Final = 5.0
 FREEZE_FROM_INTERVAL_SECONDS: Final = 60
 """A freeze flushes the guest's caches and blocks its writes: too costly for shorter intervals."""
 
@@ -41,7 +41,7 @@ async def send_round(
     peers: Peers,
     own: Node,
     holder: str,
-    machine: Vm,
+    vm: Vm,
     has_replica: Callable[[], Awaitable[None]],
 ) -> tuple[float, int]:
     """Update the replica on node *holder*; return its timestamp and the bytes sent.
@@ -49,51 +49,53 @@ async def send_round(
     The caller must then call :func:`novacron.vm.live.point_in_time.release`. *has_replica* is
     awaited if the holder has a complete round, which from then on only this node can remove.
 
-    Raises one of :data:`novacron.orchestration.replication.blocks.FAILURES`.
+    Raises one of :data:`novacron.orchestration.replication.blocks.ROUND_ERRORS`.
     """
-    guest = power.guests.get(machine.id)
+    guest = power.guests.get(vm.id)
     if guest is not None:
-        await guest.reached(SOON)
-    moment = secrets.token_hex(16) if guest else await fingerprint(pools, machine)
-    round = await _describe(pools, inventory, own, machine, moment)
+        await guest.wait_connected(REPLY_TIMEOUT_SECONDS)
+    moment = secrets.token_hex(16) if guest else await fingerprint(pools, vm)
+    round = await _describe_round(pools, inventory, own, vm, moment)
     response = await BEGIN.call(peers, holder, round)
     earlier, known = response.moment, response.known
-    if earlier and len(known) == len(written(machine)):
+    if earlier and len(known) == len(data_disks(vm)):
         await has_replica()
-    reading: contextlib.AbstractAsyncContextManager[Sequence[View]]
+    reading: contextlib.AbstractAsyncContextManager[Sequence[DiskView]]
     if guest is not None:
-        reading = point_in_time.of_running(
+        reading = point_in_time.open_running(
             pools,
             hypervisor,
-            machine,
+            vm,
             guest,
             moment,
             earlier,
             known,
-            freeze=machine.replicate_seconds >= FREEZE_FROM_INTERVAL_SECONDS,
+            freeze=vm.replicate_seconds >= FREEZE_FROM_INTERVAL_SECONDS,
         )
-    elif earlier == moment and len(known) == len(written(machine)):
+    elif earlier == moment and len(known) == len(data_disks(vm)):
         reading = contextlib.nullcontext(())
     else:
-        reading = point_in_time.of_stopped(pools, machine)
+        reading = point_in_time.open_stopped(pools, vm)
     try:
         async with await peers.open_stream(holder, response.service) as stream, reading as views:
             sender = Sender(stream)
             for number, view in enumerate(views):
                 await sender.send(number, view)
-            if guest is None and moment != await fingerprint(pools, machine):
+            if guest is None and moment != await fingerprint(pools, vm):
                 raise VmConflictError(
-                    f"{machine.name} was started while its disks were being replicated",
+                    f"{vm.name} was started while its disks were being replicated",
                     remedy="wait for the next round",
                 )
             # If another node owns the VM now, this stale copy must not replace a newer one.
-            fence.deadline(machine.id, machine.name)
+            fence.deadline(vm.id, vm.name)
             await sender.end()
     except trio.BrokenResourceError as exc:
         why = ""
         with contextlib.suppress(NovaCronError):
             why = (
-                await FIND.call(peers, holder, ReplicaRef(id=machine.id), timeout_seconds=SOON)
+                await FIND.call(
+                    peers, holder, ReplicaRef(id=vm.id), timeout_seconds=REPLY_TIMEOUT_SECONDS
+                )
             ).why
         raise VmUnavailableError(
             "replication interrupted", why=why or str(exc), remedy="wait for the next round"
@@ -101,16 +103,16 @@ async def send_round(
     return round.at, sender.sent_bytes
 
 
-async def _describe(
-    pools: Pools, inventory: Inventory, own: Node, machine: Vm, moment: str
+async def _describe_round(
+    pools: Pools, inventory: Inventory, own: Node, vm: Vm, moment: str
 ) -> Round:
-    needed = required_images(machine)
-    contents = {file.name: await read_state_file(pools, file) for file in state_files(machine)}
+    needed = required_images(vm)
+    contents = {file.name: await read_state_file(pools, file) for file in state_files(vm)}
     round = Round(
         moment=moment,
         at=time.time(),
         node_name=own.name,
-        machine=machine.model_copy(update={"snapshots": ()}),
+        machine=vm.model_copy(update={"snapshots": ()}),
         images=tuple(one for one in inventory.images.values() if one.id in needed),
     )
     return await trio.to_thread.run_sync(round.with_state, contents)

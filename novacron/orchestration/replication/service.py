@@ -14,46 +14,46 @@ import trio
 
 from novacron.errors import NovaCronError
 from novacron.orchestration.containment import keep_running
-from novacron.orchestration.events import Events
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
 from novacron.orchestration.peers import Node, Peers
-from novacron.orchestration.replication.blocks import FAILURES, reason
+from novacron.orchestration.replication.blocks import ROUND_ERRORS, describe_failure
 from novacron.orchestration.replication.messages import DROP, FIND, ReplicaRef
 from novacron.orchestration.replication.replica_store import ReplicaStore
-from novacron.orchestration.replication.rounds import SOON, send_round
+from novacron.orchestration.replication.rounds import REPLY_TIMEOUT_SECONDS, send_round
 from novacron.orchestration.replication.status import Replicated, ReplicationStatus
-from novacron.orchestration.scheduler.candidates import fleet, host_of_neighbour, need_of
-from novacron.orchestration.spec_versions import check_node_holds
-from novacron.orchestration.tasks.queue import Tasks
+from novacron.orchestration.scheduler.candidates import build_fleet, host_of_neighbour, need_of
+from novacron.orchestration.spec_versions import check_spec_supported
+from novacron.orchestration.vms.failover_checks import check_replicable
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
-from novacron.orchestration.vms.survival import check_replicable
 from novacron.orchestration.vms.trash.store import TrashStore
+from novacron.tasks.events import Events
+from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
+from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
 from novacron.vm.live import point_in_time
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools, pools_of
 
 log = logging.getLogger("novacron.replication")
 
-LOOK: Final = 0.5
-AGAIN: Final = 2.0
-LONGEST_AGAIN: Final = 60.0
-PATIENCE: Final = 300.0
+POLL_INTERVAL_SECONDS: Final = 0.5
+BACKOFF_SECONDS: Final = 2.0
+MAX_BACKOFF_SECONDS: Final = 60.0
+REASSIGN_SECONDS: Final = 300.0
 """How long rounds may fail before the replica moves: a reboot must not cost a full copy."""
-PARALLEL: Final = 4
+MAX_PARALLEL_ROUNDS: Final = 4
 """Initial copies, which may take hours, have a separate limit of the same size."""
 EVENT_WAIT_SECONDS: Final = 3600.0
 
 
-class _Rounds:
+class _RoundState:
     """In-memory replication state of one VM."""
 
     def __init__(self) -> None:
-        self.turn = trio.Lock()
+        self.lock = trio.Lock()
         self.scope = trio.CancelScope()
         self.released = False
         """Whether QEMU is known to hold no leftovers of a round."""
@@ -89,38 +89,40 @@ class Replication:
         self._hypervisor = hypervisor
         self._power = power
         self._fence = fence
-        self._machines = inventory.machines
+        self._vms = inventory.vms
         self._own = own
         self._neighbours = neighbours
         self._peers = peers
         self.replica_store = replica_store
         self._status = status
         self._trash = trash
-        self._rounds: dict[str, _Rounds] = {}
-        self._slots = trio.CapacityLimiter(PARALLEL)
-        self._first_slots = trio.CapacityLimiter(PARALLEL)
+        self._rounds: dict[str, _RoundState] = {}
+        self._slots = trio.CapacityLimiter(MAX_PARALLEL_ROUNDS)
+        self._first_slots = trio.CapacityLimiter(MAX_PARALLEL_ROUNDS)
 
     def open(self) -> None:
         """Start serving replicas. Call after the replication status is loaded."""
-        self._rounds = {id: _Rounds() for id in self._status.by_vm}
+        self._rounds = {id: _RoundState() for id in self._status.by_vm}
         self.replica_store.serve()
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
             for id in self._rounds:
-                nursery.start_soon(keep_running, f"replicate VM {id}", partial(self._attend, id))
-            changed: Collection[str] = self._machines
+                nursery.start_soon(
+                    keep_running, f"replicate VM {id}", partial(self._replicate_loop, id)
+                )
+            changed: Collection[str] = self._vms
             while True:
                 position = self._events.number - 1
                 for id in changed:
-                    if id in self._machines and id not in self._rounds and self._wanted(id):
-                        self._rounds[id] = _Rounds()
+                    if id in self._vms and id not in self._rounds and self._replicated_vm(id):
+                        self._rounds[id] = _RoundState()
                         nursery.start_soon(
-                            keep_running, f"replicate VM {id}", partial(self._attend, id)
+                            keep_running, f"replicate VM {id}", partial(self._replicate_loop, id)
                         )
                 await self._events.read(position, EVENT_WAIT_SECONDS, "vm")
-                await trio.sleep(LOOK / 5)
-                changed = self._events.subjects_since(position, "vm") or self._machines
+                await trio.sleep(POLL_INTERVAL_SECONDS / 5)
+                changed = self._events.subjects_since(position, "vm") or self._vms
 
     # --- Queries, hooks ---------------------------------------------------------------------------
 
@@ -128,117 +130,120 @@ class Replication:
         """Return the id of the node with the VM's current replica, or an empty string."""
         return self._status.get(id).holder
 
-    async def give_way(self, id: str) -> None:
+    async def pause_for_task(self, id: str) -> None:
         """Abort the VM's replication round for a task, and run the next as soon as it ends."""
         rounds = self._rounds.get(id)
         if rounds is not None:
             rounds.scope.cancel()
-            async with rounds.turn:
+            async with rounds.lock:
                 rounds.began = -inf
                 # A hung QEMU must remain stoppable.
-                with trio.move_on_after(START_DEADLINE), contextlib.suppress(*FAILURES):
-                    await self._release(id, rounds)
+                with trio.move_on_after(START_TIMEOUT_SECONDS), contextlib.suppress(*ROUND_ERRORS):
+                    await self._release_point_in_time(id, rounds)
 
-    async def superseded(self, machine: Vm) -> None:
+    async def trash_superseded(self, vm: Vm) -> None:
         """Move a killed VM's disks to the trash after another node took over from its replica."""
-        rounds = self._rounds.get(machine.id, _Rounds())
+        rounds = self._rounds.get(vm.id, _RoundState())
         rounds.scope.cancel()
-        async with rounds.turn:
-            if record := self._status.by_vm.get(machine.id):
+        async with rounds.lock:
+            if record := self._status.by_vm.get(vm.id):
                 # That node may not have promoted the replica yet, so never ask it to remove it.
-                await self._status.save(
-                    Replicated(id=machine.id, nodes=record.nodes - {record.holder})
-                )
+                await self._status.save(Replicated(id=vm.id, nodes=record.nodes - {record.holder}))
             try:
-                await self._trash.keep_vm(machine, "fail-over")
-            except FAILURES as exc:
+                await self._trash.add_vm(vm, "fail-over")
+            except ROUND_ERRORS as exc:
                 text = "cannot move the VM's old disks to the trash; run `novacron pool check`: %s"
-                log.error(text, exc, extra={"vm": machine.name})
+                log.error(text, exc, extra={"vm": vm.name})
 
     # --- Rounds ------------------------------------------------------------------------------------
 
-    def _wanted(self, id: str) -> Vm | None:
-        machine = self._machines.get(id)
-        return machine if machine is not None and machine.replicate_seconds else None
+    def _replicated_vm(self, id: str) -> Vm | None:
+        vm = self._vms.get(id)
+        return vm if vm is not None and vm.replicate_seconds else None
 
-    def _due(self, id: str, rounds: _Rounds) -> Vm | None:
-        machine = self._wanted(id)
-        if machine is None or trio.current_time() < rounds.began + machine.replicate_seconds:
+    def _vm_if_due(self, id: str, rounds: _RoundState) -> Vm | None:
+        vm = self._replicated_vm(id)
+        if vm is None or trio.current_time() < rounds.began + vm.replicate_seconds:
             return None
-        moves = machine.move is not None and machine.move.state != "arrived"
-        return None if moves or self._tasks.busy(id) else machine
+        moves = vm.move is not None and vm.move.state != "arrived"
+        return None if moves or self._tasks.busy(id) else vm
 
-    async def _attend(self, id: str) -> None:
+    async def _replicate_loop(self, id: str) -> None:
         rounds = self._rounds[id]
-        while self._wanted(id) or id in self._status.by_vm:
-            if not self._wanted(id):
-                with contextlib.suppress(*FAILURES):
-                    await self._retire(id)
-                await trio.sleep(AGAIN if id in self._status.by_vm else 0)
-            elif trio.current_time() >= rounds.not_before and self._due(id, rounds):
-                async with self._slots if self.holder(id) else self._first_slots, rounds.turn:
-                    await self._try(id, rounds)
+        while self._replicated_vm(id) or id in self._status.by_vm:
+            if not self._replicated_vm(id):
+                with contextlib.suppress(*ROUND_ERRORS):
+                    await self._stop_replicating(id)
+                await trio.sleep(BACKOFF_SECONDS if id in self._status.by_vm else 0)
+            elif trio.current_time() >= rounds.not_before and self._vm_if_due(id, rounds):
+                async with self._slots if self.holder(id) else self._first_slots, rounds.lock:
+                    await self._attempt_round(id, rounds)
                 if id not in self._status.errors:
-                    with contextlib.suppress(*FAILURES):
-                        await self._remove_others(id)
-            await trio.sleep(LOOK)
+                    with contextlib.suppress(*ROUND_ERRORS):
+                        await self._remove_stale_replicas(id)
+            await trio.sleep(POLL_INTERVAL_SECONDS)
         del self._rounds[id]
         self._status.errors.pop(id, None)
         self._status.inherit(id, None)
 
-    async def _try(self, id: str, rounds: _Rounds) -> None:
-        machine = self._due(id, rounds)
-        if machine is None:
+    async def _attempt_round(self, id: str, rounds: _RoundState) -> None:
+        vm = self._vm_if_due(id, rounds)
+        if vm is None:
             return
         began, node = trio.current_time(), Node("", "")
         try:
             with trio.CancelScope() as rounds.scope:
-                self._fence.deadline(id, machine.name)
-                check_replicable(machine, self._pools.all())
-                await self._pools.require_present(pools_of(machine, self._inventory.images))
-                await self._release(id, rounds)
-                node = await self._choose(machine, rounds)
-                await self._check_holds(node, machine)
+                self._fence.deadline(id, vm.name)
+                check_replicable(vm, self._pools.all())
+                await self._pools.require_present(pools_of(vm, self._inventory.images))
+                await self._release_point_in_time(id, rounds)
+                node = await self._choose_holder(vm, rounds)
+                await self._check_spec_version(node, vm)
                 rounds.released = False
-                await self._round(machine, node)
+                await self._run_round(vm, node)
                 if self._status.errors.pop(id, ""):
-                    log.info("replica is up to date again", extra={"vm": machine.name})
+                    log.info("replica is up to date again", extra={"vm": vm.name})
                 rounds.began, rounds.failing_since = began, inf
                 rounds.failures.clear()
-        except FAILURES as exc:
-            why = f"{node.name}: {reason(exc)}" if node.id else reason(exc)
+        except ROUND_ERRORS as exc:
+            why = f"{node.name}: {describe_failure(exc)}" if node.id else describe_failure(exc)
             if why != self._status.errors.get(id):
                 log.warning(
                     "replication failed, the replica is falling behind: %s",
                     why,
-                    extra={"vm": machine.name},
+                    extra={"vm": vm.name},
                 )
-            pause = min(LONGEST_AGAIN, AGAIN * 2 ** min(rounds.failures.total(), 10))
-            rounds.not_before = trio.current_time() + min(pause, machine.replicate_seconds)
+            pause = min(
+                MAX_BACKOFF_SECONDS, BACKOFF_SECONDS * 2 ** min(rounds.failures.total(), 10)
+            )
+            rounds.not_before = trio.current_time() + min(pause, vm.replicate_seconds)
             rounds.failures[node.id] += 1
             rounds.failing_since = min(rounds.failing_since, trio.current_time())
             self._status.errors[id] = why
         finally:
             # Also on shutdown: QEMU would otherwise keep saving every block the guest overwrites.
-            with trio.move_on_after(SOON, shield=True), contextlib.suppress(*FAILURES):
-                await self._release(id, rounds)
-        if id in self._machines:
-            self._events.publish("vm", id, machine.name, replica=self._status.view(machine))
+            with (
+                trio.move_on_after(REPLY_TIMEOUT_SECONDS, shield=True),
+                contextlib.suppress(*ROUND_ERRORS),
+            ):
+                await self._release_point_in_time(id, rounds)
+        if id in self._vms:
+            self._events.publish("vm", id, vm.name, replica=self._status.view(vm))
 
-    async def _check_holds(self, node: Node, vm: Vm) -> None:
+    async def _check_spec_version(self, node: Node, vm: Vm) -> None:
         """Raise VmUnavailableError if *node* runs too old a release to take *vm* over."""
         # A replica has no snapshots, so what only they use does not count.
         replica = vm.model_copy(update={"snapshots": ()})
         try:
-            await check_node_holds(self._peers, node, replica, f"cannot replicate {vm.name}")
+            await check_spec_supported(self._peers, node, replica, f"cannot replicate {vm.name}")
         except VmUnavailableError:
             if self.holder(vm.id) == node.id:
                 # Its replica protects nothing now, so the next round tries another node.
                 await self._status.save(Replicated(id=vm.id, nodes=self._status.get(vm.id).nodes))
             raise
 
-    async def _round(self, machine: Vm, node: Node) -> None:
-        record = self._status.get(machine.id)
+    async def _run_round(self, vm: Vm, node: Node) -> None:
+        record = self._status.get(vm.id)
         record = record.model_copy(update={"nodes": record.nodes | {node.id}})
         await self._status.save(record)
         own = self._neighbours.own
@@ -251,14 +256,14 @@ class Replication:
             self._peers,
             own,
             node.id,
-            machine,
-            partial(self._take_inherited, machine, node),
+            vm,
+            partial(self._adopt_inherited_replica, vm, node),
         )
-        self._status.inherit(machine.id, None)
+        self._status.inherit(vm.id, None)
         done = {"holder": node.id, "holder_name": node.name, "at": at, "sent_bytes": sent}
         await self._status.save(record.model_copy(update=done))
 
-    async def _take_inherited(self, vm: Vm, node: Node) -> None:
+    async def _adopt_inherited_replica(self, vm: Vm, node: Node) -> None:
         """Record a migrated VM's existing replica, which protects it until its next round."""
         state, record = self._status.inherited.pop(vm.id, None), self._status.get(vm.id)
         if state is not None and state.holder == node.id and not record.holder:
@@ -266,25 +271,25 @@ class Replication:
             await self._status.save(record.model_copy(update=known))
             self._events.publish("vm", vm.id, vm.name, replica=self._status.view(vm))
 
-    async def _release(self, id: str, rounds: _Rounds) -> None:
-        if not rounds.released and (machine := self._machines.get(id)):
+    async def _release_point_in_time(self, id: str, rounds: _RoundState) -> None:
+        if not rounds.released and (vm := self._vms.get(id)):
             if guest := self._power.guests.get(id):
-                await guest.reached(SOON)
-            await point_in_time.release(self._pools, machine, guest)
+                await guest.wait_connected(REPLY_TIMEOUT_SECONDS)
+            await point_in_time.release(self._pools, vm, guest)
             rounds.released = True
 
-    async def _choose(self, machine: Vm, rounds: _Rounds) -> Node:
+    async def _choose_holder(self, vm: Vm, rounds: _RoundState) -> Node:
         """Return the replica's node, or the best node for a new one. Raises VmUnavailableError."""
         nodes = {node.id: node for node in self._peers.all()}
-        holder = nodes.get(self.holder(machine.id))
-        if holder is not None and trio.current_time() < rounds.failing_since + PATIENCE:
+        holder = nodes.get(self.holder(vm.id))
+        if holder is not None and trio.current_time() < rounds.failing_since + REASSIGN_SECONDS:
             return holder
         # Prefer the emptiest hosts: the VM may have to run there.
-        hosts = await fleet(map(host_of_neighbour, await self._neighbours.look()), 0.0)
+        hosts = await build_fleet(map(host_of_neighbour, await self._neighbours.query_all()), 0.0)
         own = await self._own.status()
-        decision = hosts.decide(need_of(machine, own, runs=True))
+        decision = hosts.decide(need_of(vm, own, runs=True))
         if not decision.candidates:
-            decision = hosts.decide(need_of(machine, own, runs=False)._replace(apart=False))
+            decision = hosts.decide(need_of(vm, own, runs=False)._replace(apart=False))
         order = [candidate.host.id for candidate in decision.candidates]
         refusals = dict(decision.excluded)
         # A decision lists only the best few, but a migrated VM's replica may be on any node.
@@ -293,9 +298,11 @@ class Replication:
 
         async def ask(node: str) -> None:
             try:
-                request = ReplicaRef(id=machine.id)
+                request = ReplicaRef(id=vm.id)
                 held[node] = (
-                    await FIND.call(self._peers, node, request, timeout_seconds=SOON)
+                    await FIND.call(
+                        self._peers, node, request, timeout_seconds=REPLY_TIMEOUT_SECONDS
+                    )
                 ).held
             except NovaCronError as exc:
                 refusals[node] = exc.why or exc.what
@@ -307,7 +314,7 @@ class Replication:
         if able := [id for id in (*order, *held) if id in held and id in nodes]:
             return nodes[min(able, key=lambda id: (rounds.failures[id], not held[id], load[id]))]
         raise VmUnavailableError(
-            f"no node can hold a replica of {machine.name}",
+            f"no node can hold a replica of {vm.name}",
             why="; ".join(f"{one.name}: {refusals[id]}" for id, one in nodes.items())
             or "the cluster has no other node",
             remedy="check the nodes with `novacron nodes`",
@@ -315,21 +322,21 @@ class Replication:
 
     # --- Removing ----------------------------------------------------------------------------------
 
-    async def _retire(self, id: str) -> None:
+    async def _stop_replicating(self, id: str) -> None:
         """Remove the replicas of a VM that has left this node or has replication disabled."""
-        await self.give_way(id)
+        await self.pause_for_task(id)
         await self._status.save(Replicated(id=id, nodes=self._status.get(id).nodes))
-        if self._status.get(id).nodes & self._peers.sees().keys():
-            for one in await self._neighbours.look():
-                for vm in one.machines:
+        if self._status.get(id).nodes & self._peers.round_trips().keys():
+            for one in await self._neighbours.query_all():
+                for vm in one.vms:
                     if vm["id"] == id and vm.get("replica") and not vm["replica"]["node"]:
                         # The VM migrated there, and that node reuses the existing replica.
                         return
-        await self._remove_others(id)
+        await self._remove_stale_replicas(id)
 
-    async def _remove_others(self, id: str) -> None:
+    async def _remove_stale_replicas(self, id: str) -> None:
         """Remove the replica from all nodes but its holder; unreachable ones are retried later."""
-        known, seen = {node.id for node in self._peers.all()}, self._peers.sees()
+        known, seen = {node.id for node in self._peers.all()}, self._peers.round_trips()
         if self.holder(id):
             await self.replica_store.remove(id)
         for node in self._status.get(id).nodes - {self.holder(id)}:

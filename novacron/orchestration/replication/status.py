@@ -9,7 +9,7 @@ import trio
 from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.orchestration.migration.history import ReplicaState
-from novacron.orchestration.stored_records import load_records
+from novacron.tasks.stored_records import load_records
 from novacron.vm.spec import Stored, Vm
 
 KIND: Final = "replicated"

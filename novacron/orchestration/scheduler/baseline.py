@@ -13,10 +13,10 @@ from novacron.vm.qemu.installation import Qemu
 from novacron.vm.qemu.machine_types import BASELINE, common_machine_type
 
 
-def common_model(hosts: Iterable[HostStatus | None], wanted: str | None = None) -> str:
+def common_model(hosts: Iterable[HostStatus | None], requested: str | None = None) -> str:
     """Return QEMU's name for a CPU model; None or ``auto`` picks the best common to *hosts*."""
     offered = [_certain_features(host) for host in hosts if host is None or host.has_qemu]
-    return expand_model(wanted or AUTO, offered or [frozenset()])
+    return expand_model(requested or AUTO, offered or [frozenset()])
 
 
 def common_type(qemu: Qemu, others: Iterable[HostStatus | None]) -> str:

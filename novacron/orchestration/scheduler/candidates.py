@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from novacron.placement.core import Decision, Fleet
 
 
-async def fleet(hosts: Iterable[Host], full: float) -> Fleet:
+async def build_fleet(hosts: Iterable[Host], full: float) -> Fleet:
     """Build a placement fleet in a thread, as the first call imports numpy (0.1 s)."""
     return await trio.to_thread.run_sync(partial(_fleet, list(hosts), full))
 
@@ -37,18 +37,18 @@ def _fleet(hosts: Sequence[Host], full: float) -> Fleet:
     return Fleet(sorted(hosts, key=lambda host: (host.name.lower(), host.id)), full=full)
 
 
-def host_of(status: HostStatus, machines: Iterable[JsonObject], barred: str = "") -> Host:
+def host_of(status: HostStatus, vms: Iterable[JsonObject], barred: str = "") -> Host:
     """Convert a host's status to a placement input. *barred* is why it accepts no VMs."""
     if status.cordoned:
         barred = "node is cordoned" + (f": {status.reason}" if status.reason else "")
-    machines = list(machines)
+    vms = list(vms)
     speed = status.network_bps or inf
     free = {
         # An older release does not report its vCPUs.
         CPUS: status.cpus_limit - status.cpus_committed if status.cpus_limit else inf,
         MEMORY: status.memory_limit_bytes - status.memory_committed_bytes,
         NETWORK: speed
-        - sum(vm.get("network_bps", 0) for vm in machines if vm["state"] in RUNNING_STATES),
+        - sum(vm.get("network_bps", 0) for vm in vms if vm["state"] in RUNNING_STATES),
     }
     return Host(
         id=status.id,
@@ -66,7 +66,7 @@ def host_of(status: HostStatus, machines: Iterable[JsonObject], barred: str = ""
             | {f"pool:{pool.name}" for pool in status.pools if pool.shared}
             | {f"host:{status.id}"}
         ),
-        machines={vm["name"]: frozenset(vm.get("away_from", ())) for vm in machines},
+        vms={vm["name"]: frozenset(vm.get("away_from", ())) for vm in vms},
         links={id: seconds for id, seconds in status.sees.items() if seconds is not None},
         link_bps=speed,
         spec_version=status.spec_version,
@@ -74,7 +74,7 @@ def host_of(status: HostStatus, machines: Iterable[JsonObject], barred: str = ""
 
 
 def host_of_neighbour(
-    one: Neighbour, *, takes_calls: bool = True, vms: Iterable[JsonObject] | None = None
+    one: Neighbour, *, needs_forwarding: bool = True, vms: Iterable[JsonObject] | None = None
 ) -> Host:
     """Convert a peer's state to a placement input, counting only *vms* if given.
 
@@ -82,31 +82,31 @@ def host_of_neighbour(
     """
     status = one.host or HostStatus(one.node.id, one.node.name, "")
     barred = "node is unreachable" if one.state == "silent" else ""
-    if one.state == "older" and takes_calls:
+    if one.state == "older" and needs_forwarding:
         barred = f"release {status.version} cannot create VMs for other nodes"
-    return host_of(status, one.machines if vms is None else vms, barred)
+    return host_of(status, one.vms if vms is None else vms, barred)
 
 
-def need_of(machine: Vm, own: HostStatus, *, runs: bool) -> Need:
+def need_of(vm: Vm, own: HostStatus, *, runs: bool) -> Need:
     """Return the placement needs of a local VM; a stopped one needs no vCPUs or memory."""
     shared = {pool.name for pool in own.pools if pool.shared}
     data: Counter[str] = Counter()
-    for one in machine.disks:
+    for one in vm.disks:
         data[f"pool:{one.pool}" if one.pool in shared else f"host:{own.id}"] += one.size_bytes
     return Need(
-        machine.name,
+        vm.name,
         {
-            CPUS: machine.cpus * runs,
-            MEMORY: machine.memory_bytes * runs,
-            NETWORK: machine.network_bps * runs,
+            CPUS: vm.cpus * runs,
+            MEMORY: vm.memory_bytes * runs,
+            NETWORK: vm.network_bps * runs,
         },
         Demands(
-            features=features(machine.cpu_model),
-            labels=frozenset(machine.where.items()),
-            spec_version=required_version(machine),
+            features=features(vm.cpu_model),
+            labels=frozenset(vm.where.items()),
+            spec_version=required_version(vm),
         ),
-        near=frozenset(machine.near),
-        away=frozenset(machine.away_from),
+        near=frozenset(vm.near),
+        away=frozenset(vm.away_from),
         data=data,
     )
 
@@ -125,7 +125,7 @@ def need_of_listed(vm: JsonObject) -> Need:
     )
 
 
-def shown(name: str, decision: Decision, names: Mapping[str, str]) -> JsonObject:
+def decision_to_json(name: str, decision: Decision, names: Mapping[str, str]) -> JsonObject:
     """Return the placement decision for VM *name* as JSON. *names* maps node ids to names."""
     best = decision.host
     return {

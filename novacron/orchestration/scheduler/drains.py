@@ -16,21 +16,21 @@ from novacron.errors import NetworkError, NovaCronError
 from novacron.orchestration.hosts.calls import ROOM, Room
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.hosts.restarts import read_patiently
+from novacron.orchestration.hosts.restarts import read_with_retry
 from novacron.orchestration.migration.source import MigrationSource
-from novacron.orchestration.migration.timetable import Timetable, far_nodes
+from novacron.orchestration.migration.timetable import Timetable, slow_link_nodes
 from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import DrainNode, MigrateVm
-from novacron.orchestration.scheduler.candidates import fleet as fleet_of
+from novacron.orchestration.scheduler.candidates import build_fleet as fleet_of
 from novacron.orchestration.scheduler.candidates import host_of_neighbour, need_of
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments
 from novacron.orchestration.vms.admission import Admission
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.lifetimes import Learner
+from novacron.orchestration.vms.lifetimes import LifetimePredictor
 from novacron.orchestration.vms.power import Power
 from novacron.record import Record
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.spec import Vm
 
@@ -39,11 +39,11 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("novacron.orchestration")
 
-SHUTDOWN: Final = "its host shuts down; this ends when the node starts again"
+SHUTDOWN_REASON: Final = "its host shuts down; this ends when the node starts again"
 """Stored and compared: identifies the cordon that the node lifts itself on restart."""
-REUNION: Final = 60.0
+PEER_WAIT_SECONDS: Final = 60.0
 FIRST_RETRY_SECONDS: Final = 1.0
-LONGEST_RETRY_SECONDS: Final = 15.0
+MAX_RETRY_SECONDS: Final = 15.0
 
 
 class Drain(TaskArguments):
@@ -87,7 +87,7 @@ class Drains:
         self,
         inventory: Inventory,
         tasks: Tasks,
-        learner: Learner,
+        learner: LifetimePredictor,
         admission: Admission,
         power: Power,
         migration: MigrationSource,
@@ -113,13 +113,13 @@ class Drains:
         ROOM.serve(peers, self._report_room)
         RETURN.serve(peers, self._return_vms)
 
-    async def drain(self, wanted: DrainNode, caller: str) -> Task:
+    async def drain(self, request: DrainNode, caller: str) -> Task:
         """Cordon this node and queue a task that migrates its VMs to other nodes."""
-        if wanted.to is not None:
-            await self._peers.find(wanted.to)
-        self._shuts_down |= wanted.for_shutdown
+        if request.to is not None:
+            await self._peers.find(request.to)
+        self._shuts_down |= request.for_shutdown
         for task in self._tasks.list("active"):
-            if wanted.for_shutdown and task["kind"] in (Drain.KIND, Undrain.KIND):
+            if request.for_shutdown and task["kind"] in (Drain.KIND, Undrain.KIND):
                 # A host that shuts down cannot be asked to try again later.
                 with contextlib.suppress(VmConflictError):
                     await self._tasks.cancel(task["id"])
@@ -129,21 +129,21 @@ class Drains:
                     why=f"task {task['id'][:8]} is running",
                     remedy=f"wait for the task, or cancel it: novacron task cancel {task['id'][:8]}",
                 )
-        if not wanted.for_shutdown:
-            await self._admission.cordon(wanted.reason or "drained")
-        elif self._machines(for_shutdown=True) and not self._admission.view([])["cordoned"]:
-            await self._admission.cordon(SHUTDOWN)
+        if not request.for_shutdown:
+            await self._admission.cordon(request.reason or "drained")
+        elif self._vms_to_drain(for_shutdown=True) and not self._admission.view([])["cordoned"]:
+            await self._admission.cordon(SHUTDOWN_REASON)
         return await self._tasks.enqueue(
-            Drain(**wanted.model_dump()), "", caller=caller, resumes=not wanted.for_shutdown
+            Drain(**request.model_dump()), "", caller=caller, resumes=not request.for_shutdown
         )
 
     async def after_start(self) -> None:
         """Undo a drain for a shutdown. An operator's cordon stays."""
         if not self._was_shut_down():
             return
-        with trio.move_on_after(REUNION):
+        with trio.move_on_after(PEER_WAIT_SECONDS):
             while True:
-                others = await self._neighbours.look()
+                others = await self._neighbours.query_all()
                 if others and all(one.state != "silent" for one in others):
                     break
                 await trio.sleep(1)
@@ -154,7 +154,7 @@ class Drains:
             log.warning("cannot migrate back the VMs that left for a shutdown: %s", exc)
 
     def _was_shut_down(self) -> bool:
-        return not self._shuts_down and self._admission.view([])["reason"] == SHUTDOWN
+        return not self._shuts_down and self._admission.view([])["reason"] == SHUTDOWN_REASON
 
     async def undrain(self, caller: str) -> Task:
         """Uncordon this node and migrate back the VMs that :meth:`drain` moved away."""
@@ -165,75 +165,77 @@ class Drains:
         await self._admission.uncordon()
         return await self._tasks.enqueue(Undrain(), "", caller=caller)
 
-    async def plan(self, wanted: DrainNode) -> JsonObject:
+    async def plan(self, request: DrainNode) -> JsonObject:
         """Return where a drain would migrate each VM, without migrating any."""
         moves = []
         times = Timetable(self._peers, self._migration)
-        others = await self._others(wanted.to)
-        for machine in self._machines(for_shutdown=wanted.for_shutdown):
-            node, why, _ = await self._place(machine, others)
-            moves.append({"vm": machine.name, "node": node.name if node else None, "why": why})
-            moves[-1] |= await times.of(machine.id, node)
+        others = await self._destination_fleet(request.to)
+        for vm in self._vms_to_drain(for_shutdown=request.for_shutdown):
+            node, why, _ = await self._choose_destination(vm, others)
+            moves.append({"vm": vm.name, "node": node.name if node else None, "why": why})
+            moves[-1] |= await times.estimate(vm.id, node)
         return {"moves": moves}
 
     # --- Leaving -----------------------------------------------------------------------------------
 
     async def _drain(self, context: TaskContext, arguments: Drain) -> None:
         for_shutdown = arguments.for_shutdown
-        pending = self._machines(for_shutdown=for_shutdown)
+        pending = self._vms_to_drain(for_shutdown=for_shutdown)
         total = len(pending)
         moved: list[str] = []
         stayed: dict[str, str] = {}
         last_success, pause_seconds = trio.current_time(), FIRST_RETRY_SECONDS
         while pending:
             again = set()
-            for machine in pending:
-                stayed.pop(machine.name, None)
-                context.progress(f"migrating {machine.name}", len(moved), total, "VMs")
-                why, may_change = await self._evacuate(machine, arguments.to, context.task.caller)
+            for vm in pending:
+                stayed.pop(vm.name, None)
+                context.progress(f"migrating {vm.name}", len(moved), total, "VMs")
+                why, may_change = await self._evacuate(vm, arguments.to, context.task.caller)
                 if not why:
-                    moved.append(machine.name)
+                    moved.append(vm.name)
                     last_success = trio.current_time()
                     continue
-                stayed[machine.name] = why
+                stayed[vm.name] = why
                 if may_change:
-                    again.add(machine.id)
+                    again.add(vm.id)
             # An operator can drain again, but a host that is shutting down has only this chance.
             if (
                 not (for_shutdown and again)
                 or trio.current_time() - last_success >= self._retry_seconds
             ):
                 break
-            log.warning("the drain will retry: %s", _reasons(stayed))
+            log.warning("the drain will retry: %s", _format_reasons(stayed))
             context.progress("waiting to retry", len(moved), total, "VMs")
             await trio.sleep(pause_seconds)
-            pause_seconds = min(LONGEST_RETRY_SECONDS, 2 * pause_seconds)
-            pending = [one for one in self._machines(for_shutdown=True) if one.id in again]
+            pause_seconds = min(MAX_RETRY_SECONDS, 2 * pause_seconds)
+            pending = [one for one in self._vms_to_drain(for_shutdown=True) if one.id in again]
         if stayed:
             raise VmError(
                 f"{len(stayed)} of {total} VMs are still on this node",
-                why=_reasons(stayed),
+                why=_format_reasons(stayed),
                 remedy="no action is needed: the VMs stop and restart with the host"
                 if for_shutdown
                 else "fix the cause and drain again, or stop the VMs and delete or export them",
             )
         await context.commit(result={"moved": moved})
 
-    async def _evacuate(self, machine: Vm, to: str | None, caller: str) -> tuple[str, bool]:
+    async def _evacuate(self, vm: Vm, to: str | None, caller: str) -> tuple[str, bool]:
         """Migrate a VM to the best node; return the error, if any, and whether to retry."""
-        node, why, may_change = await self._place(machine, await self._others(to))
+        node, why, may_change = await self._choose_destination(
+            vm, await self._destination_fleet(to)
+        )
         if node is None:
             return why, may_change
-        return await self._move(machine, node, caller), True
+        return await self._migrate_vm(vm, node, caller), True
 
-    async def _move(self, machine: Vm, node: Node, caller: str) -> str:
+    async def _migrate_vm(self, vm: Vm, node: Node, caller: str) -> str:
         """Migrate a VM to *node*; return the error text, or an empty string on success."""
         try:
             task = await self._migration.migrate(
-                MigrateVm(vm=machine.id, to=node.id), caller, drained=True
+                MigrateVm(vm=vm.id, to=node.id), caller, drained=True
             )
             try:
-                done = await self._tasks.ended(task.id)
+                done = await self._tasks.wait_ended(task.id)
             except trio.Cancelled:
                 with trio.CancelScope(shield=True), contextlib.suppress(VmConflictError):
                     await self._tasks.cancel(task.id)
@@ -245,12 +247,12 @@ class Drains:
         error = done.error or {}
         return error.get("why") or error.get("what") or f"the migration ended as {done.state}"
 
-    def _machines(self, *, for_shutdown: bool) -> list[Vm]:
+    def _vms_to_drain(self, *, for_shutdown: bool) -> list[Vm]:
         """Return the VMs that a drain migrates, running ones first."""
         return sorted(
             (
                 one
-                for one in self._inventory.machines.values()
+                for one in self._inventory.vms.values()
                 if one.move is None or one.move.state == "arrived"
                 if not for_shutdown
                 or (one.on_host_shutdown == "migrate" and one.id in self._power.guests)
@@ -258,12 +260,12 @@ class Drains:
             key=lambda one: (one.id not in self._power.guests, one.name.lower()),
         )
 
-    async def _place(self, machine: Vm, fleet: Fleet) -> _Placement:
+    async def _choose_destination(self, vm: Vm, fleet: Fleet) -> _Placement:
         """Choose a node that accepts the VM and reserve its capacity in *fleet*."""
         own = await self._own.status()
-        need = need_of(machine, own, runs=machine.id in self._power.guests)
-        if machine.id in self._power.guests:
-            need = need._replace(life=self._learner.life(machine))
+        need = need_of(vm, own, runs=vm.id in self._power.guests)
+        if vm.id in self._power.guests:
+            need = need._replace(life=self._learner.class_and_age(vm))
         decision = fleet.decide(need)
         beside = ""
         if not decision.candidates:
@@ -271,33 +273,33 @@ class Drains:
             decision = fleet.decide(need._replace(apart=False))
             beside = "violates an anti-affinity rule because no other node fits"
         refusals = []
-        may_change = any(one.state == "silent" for one in self._neighbours.known())
+        may_change = any(one.state == "silent" for one in self._neighbours.cached())
         ids = [one.host.id for one in decision.candidates]
-        far = await far_nodes(self._peers, ids, machine.memory_bytes)
+        far = await slow_link_nodes(self._peers, ids, vm.memory_bytes)
         for candidate in sorted(decision.candidates, key=lambda one: one.host.id in far):
             host = candidate.host
             try:
-                await self._migration.plan(MigrateVm(vm=machine.id, to=host.id))
+                await self._migration.plan(MigrateVm(vm=vm.id, to=host.id))
             except NovaCronError as exc:
                 refusals.append(f"{host.name}: {exc}")
                 may_change |= exc.retryable or isinstance(exc, NetworkError)
                 continue
-            fleet.put(need, fleet.index(host.id))
+            fleet.add_vm(need, fleet.index(host.id))
             return _Placement(Node(host.id, host.name), beside)
         names = {host.id: host.name for host in fleet.hosts}
         refusals += [f"{names[id]}: {why}" for id, why in decision.excluded.items()]
         return _Placement(None, "; ".join(refusals) or "the cluster has no other node", may_change)
 
-    async def _others(self, to: str | None) -> Fleet:
+    async def _destination_fleet(self, to: str | None) -> Fleet:
         only = await self._peers.find(to) if to else None
-        neighbours = await self._neighbours.look()
+        neighbours = await self._neighbours.query_all()
         hosts = [
-            host_of_neighbour(one, takes_calls=False)
+            host_of_neighbour(one, needs_forwarding=False)
             for one in neighbours
             if only is None or one.node.id == only.id
         ]
         fleet = await fleet_of(hosts, self._fill_to)
-        await self._learner.foresee(fleet, {one.node.id: one.machines for one in neighbours})
+        await self._learner.predict(fleet, {one.node.id: one.vms for one in neighbours})
         return fleet
 
     async def _report_room(self, node: str, request: Empty) -> Room:
@@ -320,12 +322,12 @@ class Drains:
                         f"migrating {', '.join(answer.left[:5])} back from {node.name}"
                     )
                     await trio.sleep(1)
-                    answer = await read_patiently(
+                    answer = await read_with_retry(
                         partial(RETURN.call, self._peers, node.id, ReturnRequest(look=True))
                     )
                 stayed += answer.stayed
                 # A migration that fails at its hand-over erases the mark by which that node lists a VM.
-                expected -= {vm.name for vm in self._inventory.machines.values()}
+                expected -= {vm.name for vm in self._inventory.vms.values()}
                 expected -= {line.partition(": ")[0] for line in answer.stayed}
                 stayed += [
                     f"{name}: not migrated back; see `novacron task list --all`"
@@ -338,27 +340,27 @@ class Drains:
     async def _return_vms(self, node: str, request: ReturnRequest) -> ReturnResponse:
         """Migrate back the VMs that *node*'s drain sent here; with ``look``, only report."""
         left, stayed = [], []
-        for machine in list(self._inventory.machines.values()):
-            move = machine.move
+        for vm in list(self._inventory.vms.values()):
+            move = vm.move
             if move is not None and (move.node, move.state) == (node, "leaving"):
-                left.append(machine.name)
+                left.append(vm.name)
                 continue
             if move is None or not move.drained or (move.node, move.state) != (node, "arrived"):
                 continue
-            under_way = self._tasks.busy(machine.id) == "vm.migrate"
+            under_way = self._tasks.busy(vm.id) == "vm.migrate"
             if not under_way and not request.look:
                 try:
-                    await self._migration.migrate(MigrateVm(vm=machine.id, to=node), f"node:{node}")
+                    await self._migration.migrate(MigrateVm(vm=vm.id, to=node), f"node:{node}")
                     under_way = True
                 except NovaCronError as exc:
-                    stayed.append(f"{machine.name}: {exc}")
+                    stayed.append(f"{vm.name}: {exc}")
                     continue
             if under_way:
-                left.append(machine.name)
+                left.append(vm.name)
             else:
-                stayed.append(f"{machine.name}: run `novacron task list` on its current node")
+                stayed.append(f"{vm.name}: run `novacron task list` on its current node")
         return ReturnResponse(left=tuple(left), stayed=tuple(stayed))
 
 
-def _reasons(stayed: Mapping[str, str]) -> str:
+def _format_reasons(stayed: Mapping[str, str]) -> str:
     return "; ".join(f"{name}: {why}" for name, why in stayed.items())

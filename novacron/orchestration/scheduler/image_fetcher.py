@@ -17,21 +17,21 @@ from novacron.orchestration.images.service import ClusterImages
 from novacron.orchestration.peer_calls import PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import CreateVm
-from novacron.orchestration.tasks.queue import Tasks
-from novacron.orchestration.tasks.record import check_done
 from novacron.orchestration.vms.images import Images
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.record import Record
+from novacron.tasks.queue import Tasks
+from novacron.tasks.record import check_done
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmNotFoundError, VmUnavailableError
 from novacron.vm.spec import Image
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.images import image_file
+from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import LOCAL, Pools
 
-UNOPENED: Final = 64
+MAX_UNOPENED_STREAMS: Final = 64
 
-PARTS: Final = {"image": "disk", "iso": "iso", "kernel": "boot", "initrd": "boot"}
+IMAGE_FIELDS: Final = {"image": "disk", "iso": "iso", "kernel": "boot", "initrd": "boot"}
 """The image kind for each field of a new VM that names an image."""
 
 
@@ -71,28 +71,28 @@ class ImageFetcher:
         self._catalog = cluster_images.catalog
         self._reconciler = cluster_images.reconciler
         self._peers = peers
-        self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
+        self._locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         """By image hash, so that two VMs with the same image fetch it once."""
         self._unopened: list[str] = []
-        SEND.serve(peers, self._answer)
+        SEND.serve(peers, self._serve_send)
 
     # --- Lookup -------- -------------------------------------------------------------------------
 
-    async def needed(self, wanted: CreateVm) -> dict[str, HeldImage]:
+    async def required_images(self, request: CreateVm) -> dict[str, HeldImage]:
         """Return the images of a new VM, by field. Raises VmNotFoundError, VmInvalidError."""
         return {
-            field: _held((await self._find(reference, kind))[0].image)
-            for field, kind in PARTS.items()
-            if (reference := getattr(wanted, field))
+            field: _to_held_image((await self._find_copies(reference, kind))[0].image)
+            for field, kind in IMAGE_FIELDS.items()
+            if (reference := getattr(request, field))
         }
 
-    async def _find(self, reference: str, kind: str) -> Sequence[Copy]:
+    async def _find_copies(self, reference: str, kind: str) -> Sequence[Copy]:
         try:
             return resolve(reference, self._copies(kind))
         except VmNotFoundError:
             await self._catalog.connected()
         # It may not be published yet.
-        copies = self._copies(kind, await self._catalog.ask_hosts())
+        copies = self._copies(kind, await self._catalog.query_hosts())
         try:
             return resolve(reference, copies)
         except VmNotFoundError as unknown:
@@ -106,24 +106,24 @@ class ImageFetcher:
     def _copies(self, kind: str, listed: Listed | None = None) -> list[Copy]:
         return [copy for copy in self._catalog.copies(listed) if copy.image.kind == kind]
 
-    async def locate(self, wanted: CreateVm) -> tuple[CreateVm, Sequence[Source]]:
+    async def locate(self, request: CreateVm) -> tuple[CreateVm, Sequence[Source]]:
         """Resolve a new VM's images to local ids, or to hashes with the sources to fetch from.
 
         Raises VmError if an image is unknown, ambiguous, being deleted, or only on unreachable
         nodes.
         """
         references, sources = {}, []
-        for field, kind in PARTS.items():
-            if reference := getattr(wanted, field):
-                copies = await self._find(reference, kind)
-                if image := await self._local(copies, wanted.pool):
+        for field, kind in IMAGE_FIELDS.items():
+            if reference := getattr(request, field):
+                copies = await self._find_copies(reference, kind)
+                if image := await self._best_local_copy(copies, request.pool):
                     references[field] = image.id
                 else:
                     references[field] = copies[0].image.sha256
-                    sources.append(await self._source(copies[0].image))
-        return wanted.model_copy(update=references), sources
+                    sources.append(await self._find_source(copies[0].image))
+        return request.model_copy(update=references), sources
 
-    async def _local(self, copies: Sequence[Copy], pool: str) -> Image | None:
+    async def _best_local_copy(self, copies: Sequence[Copy], pool: str) -> Image | None:
         """Return the best local copy of an image for a VM in *pool*, if there is one."""
         meant, known = copies[0].image, self._inventory.images
         ids = {copy.image.id for copy in copies}
@@ -141,7 +141,7 @@ class ImageFetcher:
             for image in known.values()
             if (image.sha256, image.kind) == (meant.sha256, meant.kind)
         ]
-        absent = {one.id for one in same if self._pools.absent([one.pool])}
+        absent = {one.id for one in same if self._pools.absence_error([one.pool])}
         # In the VM's pool it backs a thin clone, and in any shared pool it survives this node.
         return min(
             same,
@@ -154,11 +154,11 @@ class ImageFetcher:
             default=None,
         )
 
-    async def _source(self, image: Image) -> Source:
-        for node, images in (await self._catalog.ask_hosts()).items():
+    async def _find_source(self, image: Image) -> Source:
+        for node, images in (await self._catalog.query_hosts()).items():
             for one in images:
                 if (one.sha256, one.kind) == (image.sha256, image.kind):
-                    return Source(node, _held(one)._replace(name=image.name))
+                    return Source(node, _to_held_image(one)._replace(name=image.name))
         nodes = {copy.node.name for copy in self._copies(image.kind) if copy.image.id == image.id}
         raise VmUnavailableError(
             f"cannot fetch image {image.name}",
@@ -174,7 +174,7 @@ class ImageFetcher:
         """Fetch an image from another node, unless it is already here. Raises NovaCronError."""
         image = source.image
         progress(f"waiting for image {image.name}")
-        async with self._turns[image.sha256]:
+        async with self._locks[image.sha256]:
             await self._reconciler.use_in_place(image.sha256, image.id)
             if any(one.sha256 == image.sha256 for one in self._inventory.images.values()):
                 return
@@ -190,26 +190,28 @@ class ImageFetcher:
                     image.file_bytes,
                     LOCAL,
                     caller,
-                    _chunks(progress, source, stream),
+                    _receive_chunks(progress, source, stream),
                     image.name,
                 )
-            check_done(await self._tasks.ended(task.id))
+            check_done(await self._tasks.wait_ended(task.id))
 
     # --- For other nodes ---------------------------------------------------------------------------
 
-    async def _answer(self, node: str, request: ImageRequest) -> ImageResponse:
-        wanted = request.sha256
-        image = next((one for one in self._inventory.images.values() if one.sha256 == wanted), None)
+    async def _serve_send(self, node: str, request: ImageRequest) -> ImageResponse:
+        sha256 = request.sha256
+        image = next((one for one in self._inventory.images.values() if one.sha256 == sha256), None)
         if image is None or self._catalog.is_held(image):
             raise VmNotFoundError("the image is no longer on this node")
         service = f"{SEND.method}.{secrets.token_hex(16)}"
-        self._peers.serve_streams(service, partial(self._send, service, image))
+        self._peers.serve_streams(service, partial(self._stream_image, service, image))
         self._unopened.append(service)
-        while len(self._unopened) > UNOPENED:
+        while len(self._unopened) > MAX_UNOPENED_STREAMS:
             self._peers.stop_streams(self._unopened.pop(0))
         return ImageResponse(service=service)
 
-    async def _send(self, service: str, image: Image, stream: trio.abc.HalfCloseableStream) -> None:
+    async def _stream_image(
+        self, service: str, image: Image, stream: trio.abc.HalfCloseableStream
+    ) -> None:
         self._peers.stop_streams(service)
         if service in self._unopened:
             self._unopened.remove(service)
@@ -219,11 +221,11 @@ class ImageFetcher:
         await stream.send_eof()
 
 
-def _held(image: Image) -> HeldImage:
+def _to_held_image(image: Image) -> HeldImage:
     return HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
 
 
-async def _chunks(
+async def _receive_chunks(
     progress: Callable[..., None], source: Source, stream: ByteStream
 ) -> AsyncIterator[bytes]:
     name, size, done = source.image.name, source.image.file_bytes, 0

@@ -14,23 +14,23 @@ from novacron.errors import NovaCronError, UnansweredError
 from novacron.orchestration.hosts.forwarder import Forwarder
 from novacron.orchestration.hosts.neighbours import Neighbours
 from novacron.orchestration.hosts.own import OwnHost
-from novacron.orchestration.hosts.restarts import read_patiently
+from novacron.orchestration.hosts.restarts import read_with_retry
 from novacron.orchestration.hosts.vm_list import RUNNING_STATES
 from novacron.orchestration.migration.source import MigrationSource
 from novacron.orchestration.peers import Node
 from novacron.orchestration.requests import MigrateVm, OfTask, Rebalance, WatchTask
 from novacron.orchestration.scheduler.candidates import (
-    fleet,
+    build_fleet,
     host_of,
     host_of_neighbour,
     need_of_listed,
 )
-from novacron.orchestration.tasks.queue import ENDED, Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments
-from novacron.orchestration.vms.service import Machines
+from novacron.orchestration.vms.service import VmService
 from novacron.placement.balance import Placed, Step, apply, best_step
 from novacron.record import Record
 from novacron.security import Principal, Role
+from novacron.tasks.queue import ENDED, Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError, VmUnresponsiveError
 
 if TYPE_CHECKING:
@@ -38,15 +38,15 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("novacron.orchestration")
 
-LOOK: Final = 15.0
-WAIT: Final = 15.0
+MAX_POLL_INTERVAL_SECONDS: Final = 15.0
+LONG_POLL_SECONDS: Final = 15.0
 
 
-class _Scene(Record):
+class _Layout(Record):
     """The cluster's hosts and the running VMs on them."""
 
     fleet: Fleet
-    machines: list[Placed]
+    vms: list[Placed]
     ids: dict[tuple[str, int], str]
     """VM id by VM name and host index."""
 
@@ -61,7 +61,7 @@ class _Move(Record):
     cost: JsonObject
     """The result of ``vm.migrate.plan``."""
 
-    def shown(self) -> JsonObject:
+    def to_json(self) -> JsonObject:
         return {
             "vm": self.name,
             "from_node": self.source.name,
@@ -85,14 +85,14 @@ class Rebalancer:
     def __init__(
         self,
         tasks: Tasks,
-        machines: Machines,
+        vms: VmService,
         migration: MigrationSource,
         own: OwnHost,
         neighbours: Neighbours,
         forwarder: Forwarder,
         fill_to: float,
     ) -> None:
-        self._machines = machines
+        self._vms = vms
         self._tasks = tasks
         self._migration = migration
         self._own = own
@@ -101,41 +101,41 @@ class Rebalancer:
         self._fill_to = fill_to
         tasks.register(RebalanceCluster, self._run, idle=True)
 
-    async def run(self, after: float) -> None:
+    async def run(self, after_seconds: float) -> None:
         """Migrate one VM away whenever this host is too full for *after_seconds*; 0 disables it."""
         since: float | None = None
-        while after:
-            await trio.sleep(min(after / 4, LOOK))
-            scene = await self._look(Rebalance())
+        while after_seconds:
+            await trio.sleep(min(after_seconds / 4, MAX_POLL_INTERVAL_SECONDS))
+            scene = await self._read_layout(Rebalance())
             own = scene.fleet.index(self._neighbours.own.id)
-            scene.machines[:] = [placed for placed in scene.machines if placed.host == own]
-            move = await self._next(scene, None, {})
+            scene.vms[:] = [placed for placed in scene.vms if placed.host == own]
+            move = await self._next_migration(scene, None, {})
             now = trio.current_time()
             if move is None:
                 since = None
             elif since is None:
                 since = now
-            elif now - since >= after:
+            elif now - since >= after_seconds:
                 log.info("this host is too full: migrating %s to %s", move.name, move.target.name)
                 with contextlib.suppress(NovaCronError):
-                    wanted = MigrateVm(vm=move.vm, to=move.target.id)
-                    task = await self._migration.migrate(wanted, "node")
-                    await self._tasks.ended(task.id)
+                    request = MigrateVm(vm=move.vm, to=move.target.id)
+                    task = await self._migration.migrate(request, "node")
+                    await self._tasks.wait_ended(task.id)
                 since = None
 
-    async def plan(self, wanted: Rebalance, principal: Principal) -> JsonObject:
+    async def plan(self, request: Rebalance, principal: Principal) -> JsonObject:
         """Return the migrations that a rebalance would perform, with their costs and gains."""
-        scene = await self._look(wanted)
+        scene = await self._read_layout(request)
         refused: dict[tuple[str, str], str] = {}
         moves = []
-        while (move := await self._next(scene, principal, refused)) is not None:
-            moves.append(move.shown())
+        while (move := await self._next_migration(scene, principal, refused)) is not None:
+            moves.append(move.to_json())
             # Plan each VM at most once: later effects show only after its migration.
-            scene.machines.remove(move.step.placed)
+            scene.vms.remove(move.step.placed)
             apply(scene.fleet, move.step)
-        return {"moves": moves, "refused": _told(refused)}
+        return {"moves": moves, "refused": _refusal_reasons(refused)}
 
-    async def start(self, wanted: Rebalance, caller: str, principal: Principal) -> Task:
+    async def start(self, request: Rebalance, caller: str, principal: Principal) -> Task:
         for task in self._tasks.list("active"):
             if task["kind"] == RebalanceCluster.KIND:
                 raise VmConflictError(
@@ -145,7 +145,7 @@ class Rebalancer:
                 )
         who = (principal.kind, principal.name, principal.role, tuple(principal.resources))
         return await self._tasks.enqueue(
-            RebalanceCluster(wanted=wanted, principal=who), "", caller=caller
+            RebalanceCluster(wanted=request, principal=who), "", caller=caller
         )
 
     async def _run(self, context: TaskContext, arguments: RebalanceCluster) -> None:
@@ -156,48 +156,48 @@ class Rebalancer:
         failed: dict[str, str] = {}
         while True:
             context.progress("checking node load")
-            scene = await self._look(wanted)
-            for placed in list(scene.machines):
+            scene = await self._read_layout(wanted)
+            for placed in list(scene.vms):
                 if scene.ids[placed.need.name, placed.host] in moved:
-                    scene.machines.remove(placed)
-            move = await self._next(scene, principal, refused)
+                    scene.vms.remove(placed)
+            move = await self._next_migration(scene, principal, refused)
             if move is None:
                 break
             context.progress(f"migrating {move.name} from {move.source.name} to {move.target.name}")
-            if why := await self._move(move, context, principal):
+            if why := await self._migrate_vm(move, context, principal):
                 refused[move.name, move.target.id] = failed[move.vm] = why
             else:
-                moved[move.vm] = move.shown()
+                moved[move.vm] = move.to_json()
                 failed.pop(move.vm, None)
-        result = {"moves": list(moved.values()), "refused": _told(refused)}
+        result = {"moves": list(moved.values()), "refused": _refusal_reasons(refused)}
         await context.commit(result=result | {"failed": list(failed.values())})
 
     # --- What to move ----------------------------------------------------------------------------
 
-    async def _look(self, wanted: Rebalance) -> _Scene:
-        neighbours = await self._neighbours.look()
+    async def _read_layout(self, request: Rebalance) -> _Layout:
+        neighbours = await self._neighbours.query_all()
         own = await self._own.status()
-        lists = {own.id: self._machines.list()}
-        lists |= {one.node.id: list(one.machines) for one in neighbours if one.state == "answers"}
+        lists = {own.id: self._vms.list()}
+        lists |= {one.node.id: list(one.vms) for one in neighbours if one.state == "answers"}
         hosts = [host_of(own, lists[own.id]), *map(host_of_neighbour, neighbours)]
-        found = await fleet(hosts, 0.0 if wanted.even else self._fill_to)
-        machines, ids = [], {}
+        found = await build_fleet(hosts, 0.0 if request.even else self._fill_to)
+        vms, ids = [], {}
         for index, host in enumerate(found.hosts):
             for vm in lists.get(host.id, ()):
                 if vm["state"] in RUNNING_STATES:
-                    machines.append(Placed(need_of_listed(vm), index))
+                    vms.append(Placed(need_of_listed(vm), index))
                     ids[vm["name"], index] = vm["id"]
-        return _Scene(found, machines, ids)
+        return _Layout(found, vms, ids)
 
-    async def _next(
-        self, scene: _Scene, principal: Principal | None, refused: dict[tuple[str, str], str]
+    async def _next_migration(
+        self, scene: _Layout, principal: Principal | None, refused: dict[tuple[str, str], str]
     ) -> _Move | None:
         """Return the best migration that both nodes accept, recording refusals in *refused*.
 
         *principal* is the caller; None means this node, for its own VMs.
         """
         while True:
-            step = await trio.to_thread.run_sync(best_step, scene.fleet, scene.machines, refused)
+            step = await trio.to_thread.run_sync(best_step, scene.fleet, scene.vms, refused)
             if step is None:
                 return None
             placed = step.placed
@@ -224,7 +224,7 @@ class Rebalancer:
             cost = await self._migration.dry_run(move)
         else:
             node = self._neighbours.find(source)
-            cost = await self._forwarder.ask(node, "vm.migrate.plan", move, principal)
+            cost = await self._forwarder.forward(node, "vm.migrate.plan", move, principal)
         for check in cost["checks"]:
             if not check["fits"]:
                 raise VmConflictError(check["what"], why=check["why"], remedy=check["remedy"])
@@ -232,21 +232,21 @@ class Rebalancer:
 
     # --- Moving ----------------------------------------------------------------------------------
 
-    async def _move(self, move: _Move, context: TaskContext, principal: Principal) -> str:
+    async def _migrate_vm(self, move: _Move, context: TaskContext, principal: Principal) -> str:
         """Migrate a VM; return the error text, or an empty string on success.
 
         Raises VmUnresponsiveError if the outcome is unknown: continuing could migrate it twice.
         """
-        wanted = MigrateVm(vm=move.vm, to=move.target.id)
+        request = MigrateVm(vm=move.vm, to=move.target.id)
         here = move.source.id == self._neighbours.own.id
         try:
             if here:
-                task = (await self._migration.migrate(wanted, context.task.caller)).view()
+                task = (await self._migration.migrate(request, context.task.caller)).view()
             else:
-                asked = await self._forwarder.ask(move.source, "vm.migrate", wanted, principal)
+                asked = await self._forwarder.forward(move.source, "vm.migrate", request, principal)
                 task = asked["task"]
             try:
-                task = await self._ended(None if here else move.source, task, principal)
+                task = await self._wait_for_task(None if here else move.source, task, principal)
             except trio.Cancelled:
                 with trio.CancelScope(shield=True), contextlib.suppress(NovaCronError):
                     await self._cancel(None if here else move.source, task["id"], principal)
@@ -265,14 +265,23 @@ class Rebalancer:
         why = error.get("why") or error.get("what") or f"the migration ended as {task['state']}"
         return f"{move.name} to {move.target.name}: {why}"
 
-    async def _ended(self, node: Node | None, task: JsonObject, principal: Principal) -> JsonObject:
+    async def _wait_for_task(
+        self, node: Node | None, task: JsonObject, principal: Principal
+    ) -> JsonObject:
         while task["state"] not in ENDED:
             if node is None:
-                task = (await self._tasks.ended(task["id"])).view()
+                task = (await self._tasks.wait_ended(task["id"])).view()
             else:
-                watch = WatchTask(task=task["id"], wait=WAIT, version=task["version"])
-                task = await read_patiently(
-                    partial(self._forwarder.ask, node, "task.read", watch, principal, lasts=WAIT)
+                watch = WatchTask(task=task["id"], wait=LONG_POLL_SECONDS, version=task["version"])
+                task = await read_with_retry(
+                    partial(
+                        self._forwarder.forward,
+                        node,
+                        "task.read",
+                        watch,
+                        principal,
+                        extra_seconds=LONG_POLL_SECONDS,
+                    )
                 )
         return task
 
@@ -280,8 +289,8 @@ class Rebalancer:
         if node is None:
             await self._tasks.cancel(task)
         else:
-            await self._forwarder.ask(node, "task.cancel", OfTask(task=task), principal)
+            await self._forwarder.forward(node, "task.cancel", OfTask(task=task), principal)
 
 
-def _told(refused: dict[tuple[str, str], str]) -> list[str]:
+def _refusal_reasons(refused: dict[tuple[str, str], str]) -> list[str]:
     return list(refused.values())

@@ -20,9 +20,9 @@ async def follow_renames(inventory: Inventory, neighbours: Neighbours) -> None:
     """Update affinity rules after remote VMs are renamed, using only cached reports."""
     while True:
         await trio.sleep(POLL_INTERVAL_SECONDS)
-        names = {vm["id"]: vm["name"] for one in neighbours.known() for vm in one.machines}
+        names = {vm["id"]: vm["name"] for one in neighbours.cached() for vm in one.vms}
         try:
-            await inventory.follow_names(names)
+            await inventory.refresh_references(names)
         except NovaCronError as exc:
             log.warning("cannot update references to renamed VMs: %s", exc)
             await trio.sleep(RETRY_DELAY_SECONDS)

@@ -20,21 +20,21 @@ from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import CreateVm, EditVm, OfVm
 from novacron.orchestration.scheduler.baseline import common_model, common_type
 from novacron.orchestration.scheduler.candidates import (
-    fleet,
+    build_fleet,
+    decision_to_json,
     host_of,
     host_of_neighbour,
     need_of,
-    shown,
 )
 from novacron.orchestration.scheduler.image_fetcher import ImageFetcher, Source
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments, check_done
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.lifetimes import Learner, Life
+from novacron.orchestration.vms.lifetimes import LifetimePredictor, VmLifetime
 from novacron.orchestration.vms.power import Power
-from novacron.orchestration.vms.service import Machines
+from novacron.orchestration.vms.service import VmService
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk
 from novacron.placement.processors import features
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm.errors import (
     VmCapacityError,
     VmConflictError,
@@ -44,8 +44,8 @@ from novacron.vm.errors import (
     VmUnresponsiveError,
 )
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.qemu.cpu_models import invalid_model, spell_model
-from novacron.vm.settings import LONGEST_CPU_MODEL, version_of_settings
+from novacron.vm.qemu.cpu_models import invalid_model, normalize_model
+from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, version_of_settings
 from novacron.vm.spec import Stored
 
 if TYPE_CHECKING:
@@ -54,9 +54,9 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("novacron.orchestration")
 
-TRIES: Final = 5
+MAX_CANDIDATES: Final = 5
 """Hosts to try in turn, since their reported capacity may be slightly stale."""
-EVERYWHERE: Final = "0.0.0.0"
+ANY_ADDRESS: Final = "0.0.0.0"
 
 
 class _SourceNode(Stored):
@@ -85,10 +85,10 @@ class Scheduler:
         self,
         inventory: Inventory,
         tasks: Tasks,
-        learner: Learner,
+        learner: LifetimePredictor,
         hypervisor: Hypervisor,
         power: Power,
-        machines: Machines,
+        vms: VmService,
         own: OwnHost,
         neighbours: Neighbours,
         forwarder: Forwarder,
@@ -96,7 +96,7 @@ class Scheduler:
         fetcher: ImageFetcher,
         fill_to: float,
     ) -> None:
-        self._machines = machines
+        self._vms = vms
         self._inventory = inventory
         self._hypervisor = hypervisor
         self._learner = learner
@@ -108,147 +108,151 @@ class Scheduler:
         self._peers = peers
         self._fill_to = fill_to
         self._fetcher = fetcher
-        tasks.register(FetchAndCreate, self._fetch, idle=True)
+        tasks.register(FetchAndCreate, self._fetch_and_create, idle=True)
 
     # --- New VMs -- ------------------------------------------------------------------------------
 
     async def create(
-        self, wanted: CreateVm, caller: str, principal: Principal, *, here: bool
+        self, request: CreateVm, caller: str, principal: Principal, *, here: bool
     ) -> JsonObject:
         """Create a VM on the best node, or *here*; return its task. A refusal has no effect."""
         if here or not self._peers.all():
-            neighbours = await self._neighbours.look_for_changes()
-            await self._machines.check_name(wanted.name)
-            wanted = wanted if here else self._named(wanted, ())
-            model = await self._cpu_model(wanted.cpu_model, neighbours)
-            return await self._create_here(wanted.model_copy(update={"cpu_model": model}), caller)
-        wanted, decision = await self._decide(wanted)
-        self._log(wanted.name, decision)
+            neighbours = await self._neighbours.query_changes()
+            await self._vms.check_name(request.name)
+            request = request if here else self._resolve_affinity(request, ())
+            model = await self._resolve_cpu_model(request.cpu_model, neighbours)
+            return await self._create_here(request.model_copy(update={"cpu_model": model}), caller)
+        request, decision = await self._decide(request)
+        self._log_decision(request.name, decision)
         refusal: NovaCronError | None = None
-        for candidate in decision.candidates[:TRIES]:
+        for candidate in decision.candidates[:MAX_CANDIDATES]:
             node = Node(candidate.host.id, candidate.host.name)
             try:
                 if node.id == self._neighbours.own.id:
-                    return await self._create_here(wanted, caller)
-                return await self._forwarder.ask(node, "vm.create", wanted, principal)
+                    return await self._create_here(request, caller)
+                return await self._forwarder.forward(node, "vm.create", request, principal)
             except (VmUnresponsiveError, RemoteProtocolError):
                 # After a timeout or an internal error, the VM may have been created there anyway.
                 raise
             except NovaCronError as exc:
                 refusal = refusal or exc
-        raise refusal or self._nowhere(wanted.name, decision)
+        raise refusal or self._no_capacity_error(request.name, decision)
 
-    async def plan_new(self, wanted: CreateVm, *, here: bool = False) -> JsonObject:
+    async def plan_new(self, request: CreateVm, *, here: bool = False) -> JsonObject:
         """Return where :meth:`create` would place a new VM."""
-        _, decision = await self._decide(wanted, here=here)
-        return shown(wanted.name, decision, self._names())
+        _, decision = await self._decide(request, here=here)
+        return decision_to_json(request.name, decision, self._node_names())
 
-    async def _decide(self, wanted: CreateVm, *, here: bool = False) -> tuple[CreateVm, Decision]:
+    async def _decide(self, request: CreateVm, *, here: bool = False) -> tuple[CreateVm, Decision]:
         """Normalise a create request for all nodes, and rank the hosts for it."""
-        neighbours = await self._neighbours.look_for_changes()
-        await self._machines.check_name(wanted.name)
-        model = await self._cpu_model(wanted.cpu_model, neighbours)
+        neighbours = await self._neighbours.query_changes()
+        await self._vms.check_name(request.name)
+        model = await self._resolve_cpu_model(request.cpu_model, neighbours)
         own = await self._own.status()
-        wanted = self._named(wanted, neighbours)
-        images = await self._fetcher.needed(wanted)
-        own_vms, related = self._own.vms(), (*wanted.near, *wanted.away_from)
-        hosts = [host_of(own, own_vms.concerning(wanted.name, related))] + [
-            host_of_neighbour(one, vms=one.machines.concerning(wanted.name, related))
+        request = self._resolve_affinity(request, neighbours)
+        images = await self._fetcher.required_images(request)
+        own_vms, related = self._own.vms(), (*request.near, *request.away_from)
+        hosts = [host_of(own, own_vms.relevant_to(request.name, related))] + [
+            host_of_neighbour(one, vms=one.vms.relevant_to(request.name, related))
             for one in neighbours
         ]
         changes: JsonObject = {field: image.sha256 for field, image in images.items()}
-        wanted = wanted.model_copy(update=changes | {"cpu_model": model})
+        request = request.model_copy(update=changes | {"cpu_model": model})
         need = Need(
-            wanted.name,
+            request.name,
             {
-                CPUS: wanted.cpus * wanted.start,
-                MEMORY: wanted.memory_bytes * wanted.start,
-                NETWORK: wanted.network_bps * wanted.start,
+                CPUS: request.cpus * request.start,
+                MEMORY: request.memory_bytes * request.start,
+                NETWORK: request.network_bps * request.start,
                 # Disks are thin: a pool must be there and have some room.
-                disk(wanted.pool): 0,
+                disk(request.pool): 0,
             },
             Demands(
-                on=self._neighbours.own.id if here else self._bound(wanted, neighbours),
+                on=self._neighbours.own.id if here else self._required_node(request, neighbours),
                 features=features(model),
-                labels=frozenset(wanted.where.items()),
-                spec_version=version_of_settings(dict(wanted)),
+                labels=frozenset(request.where.items()),
+                spec_version=version_of_settings(dict(request)),
             ),
-            near=frozenset(wanted.near),
-            away=frozenset(wanted.away_from),
+            near=frozenset(request.near),
+            away=frozenset(request.away_from),
             data={image.sha256: image.file_bytes for image in images.values()},
         )
-        decided = await fleet(hosts, self._fill_to)
-        if wanted.start:
+        decided = await build_fleet(hosts, self._fill_to)
+        if request.start:
             listed = {
                 own.id: own_vms.running(),
-                **{one.node.id: one.machines.running() for one in neighbours},
+                **{one.node.id: one.vms.running() for one in neighbours},
             }
-            life = Life(wanted.name, wanted.cpus, wanted.memory_bytes, time.time())
-            lives = await self._learner.foresee(decided, listed, [life])
-            need = need._replace(life=lives.get(wanted.name))
-        return wanted, decided.decide(need)
+            life = VmLifetime(request.name, request.cpus, request.memory_bytes, time.time())
+            lives = await self._learner.predict(decided, listed, [life])
+            need = need._replace(life=lives.get(request.name))
+        return request, decided.decide(need)
 
-    async def _cpu_model(self, wanted: str | None, neighbours: Sequence[Neighbour]) -> str:
+    async def _resolve_cpu_model(
+        self, requested: str | None, neighbours: Sequence[Neighbour]
+    ) -> str:
         """Expand a CPU model to a form that every release accepts; the VM's node validates it."""
         with contextlib.suppress(VmUnavailableError):
             await self._hypervisor.probe_host()
-        model = common_model([await self._own.status(), *(one.host for one in neighbours)], wanted)
-        if len(model) > LONGEST_CPU_MODEL:
+        model = common_model(
+            [await self._own.status(), *(one.host for one in neighbours)], requested
+        )
+        if len(model) > MAX_CPU_MODEL_CHARACTERS:
             raise invalid_model(
-                str(wanted),
-                f"the expanded model is longer than {LONGEST_CPU_MODEL} characters: {model}",
+                str(requested),
+                f"the expanded model is longer than {MAX_CPU_MODEL_CHARACTERS} characters: {model}",
             )
-        if wanted is not None:
+        if requested is not None:
             # The QEMU of another node may know a model that this one does not.
             with contextlib.suppress(VmInvalidError, VmUnavailableError):
-                return spell_model(model, await self._hypervisor.cpu_models())
+                return normalize_model(model, await self._hypervisor.cpu_models())
         return model
 
-    def _named(self, wanted: CreateVm, neighbours: Sequence[Neighbour]) -> CreateVm:
+    def _resolve_affinity(self, request: CreateVm, neighbours: Sequence[Neighbour]) -> CreateVm:
         """Normalise the VM names in a request's affinity rules. Raises VmNotFoundError."""
-        lists = [self._own.vms(), *(one.machines for one in neighbours)]
+        lists = [self._own.vms(), *(one.vms for one in neighbours)]
         names = {
             name.lower(): vm["name"]
-            for name in (*wanted.near, *wanted.away_from)
+            for name in (*request.near, *request.away_from)
             for vms in lists
             for vm in vms.named(name)
         }
         found = {}
         for field in ("near", "away_from"):
-            given = getattr(wanted, field)
+            given = getattr(request, field)
             if unknown := [name for name in given if name.lower() not in names]:
                 raise VmNotFoundError(
-                    f"cannot place {wanted.name}",
+                    f"cannot place {request.name}",
                     why=f"VM {unknown[0]} not found",
                     remedy="list the VMs with `novacron vm list`",
                 )
             if given:
                 found[field] = tuple(names[name.lower()] for name in given)
-        return wanted.model_copy(update=found) if found else wanted
+        return request.model_copy(update=found) if found else request
 
-    def _bound(self, wanted: CreateVm, neighbours: Sequence[Neighbour]) -> str:
+    def _required_node(self, request: CreateVm, neighbours: Sequence[Neighbour]) -> str:
         """Return the id of the node that a request is tied to, or an empty string."""
-        if any(port.host_address != EVERYWHERE for port in wanted.publish):
+        if any(port.host_address != ANY_ADDRESS for port in request.publish):
             # An address belongs to one host, and 127.0.0.1 means the caller's.
             return self._neighbours.own.id
-        for name in wanted.after:
+        for name in request.after:
             # Start order applies only among the VMs of one node.
             for one in neighbours:
-                if one.machines.named(name):
+                if one.vms.named(name):
                     return one.node.id
             return self._neighbours.own.id
         return ""
 
-    def _nowhere(self, name: str, decision: Decision) -> NovaCronError:
-        names = self._names()
+    def _no_capacity_error(self, name: str, decision: Decision) -> NovaCronError:
+        names = self._node_names()
         return VmCapacityError(
             f"no node can host {name}",
             why="; ".join(f"{names.get(id, id)}: {why}" for id, why in decision.excluded.items()),
             remedy="request fewer resources, or relax a constraint",
         )
 
-    def _log(self, name: str, decision: Decision) -> None:
-        names = self._names()
+    def _log_decision(self, name: str, decision: Decision) -> None:
+        names = self._node_names()
         log.info(
             "placing %s: candidates (best first) %s, decided by %s; excluded %s",
             name,
@@ -259,44 +263,44 @@ class Scheduler:
             or "none",
         )
 
-    def _names(self) -> dict[str, str]:
+    def _node_names(self) -> dict[str, str]:
         return {node.id: node.name for node in (self._neighbours.own, *self._peers.all())}
 
     # --- Creating locally, with remote images ------ ---------------------------------------------
 
-    async def _create_here(self, wanted: CreateVm, caller: str) -> JsonObject:
-        wanted, missing = await self._fetcher.locate(wanted)
+    async def _create_here(self, request: CreateVm, caller: str) -> JsonObject:
+        request, missing = await self._fetcher.locate(request)
         if not missing:
-            task = await self._machines.create(wanted, caller, await self._machine_type())
+            task = await self._vms.create(request, caller, await self._machine_type())
             return {"task": self._tasks.view(task.id)}
-        self._machines.check_new(wanted.name)
+        self._vms.check_new(request.name)
         sources = tuple(
             (_SourceNode(**source.node._asdict()), _SourceImage(**source.image._asdict()))
             for source in missing
         )
-        arguments = FetchAndCreate(wanted=wanted, sources=sources)
-        task = await self._tasks.enqueue(arguments, wanted.name, caller=caller)
+        arguments = FetchAndCreate(wanted=request, sources=sources)
+        task = await self._tasks.enqueue(arguments, request.name, caller=caller)
         return {"task": self._tasks.view(task.id)}
 
     async def _machine_type(self) -> str:
-        qemu = (await self._hypervisor.facts()).qemu
-        return common_type(qemu, (one.host for one in self._neighbours.known()))
+        qemu = (await self._hypervisor.capabilities()).qemu
+        return common_type(qemu, (one.host for one in self._neighbours.cached()))
 
-    async def _fetch(self, context: TaskContext, arguments: FetchAndCreate) -> None:
+    async def _fetch_and_create(self, context: TaskContext, arguments: FetchAndCreate) -> None:
         for node, image in arguments.sources:
             source = Source(Node(node.id, node.name), HeldImage(**image.model_dump()))
             await self._fetcher.fetch(source, context.task.caller, context.progress)
         context.progress("creating the VM")
-        task = await self._machines.create(
+        task = await self._vms.create(
             arguments.wanted, context.task.caller, await self._machine_type()
         )
-        done = await self._seen_through(task)
+        done = await self._await_task(task)
         await context.commit(result=done.result)
 
-    async def _seen_through(self, task: Task) -> Task:
+    async def _await_task(self, task: Task) -> Task:
         """Wait for a task, cancelling it if the wait is cancelled. Raises VmError if it fails."""
         try:
-            done = await self._tasks.ended(task.id)
+            done = await self._tasks.wait_ended(task.id)
         except trio.Cancelled:
             with trio.CancelScope(shield=True), contextlib.suppress(VmConflictError):
                 await self._tasks.cancel(task.id)
@@ -306,33 +310,33 @@ class Scheduler:
 
     # --- Existing VMs ---- -----------------------------------------------------------------------
 
-    async def edit(self, wanted: EditVm) -> JsonObject:
+    async def edit(self, request: EditVm) -> JsonObject:
         """Edit a local VM, resolving its CPU model against all nodes."""
-        if wanted.cpu_model is not None:
-            model = await self._cpu_model(
-                wanted.cpu_model, await self._neighbours.look_for_changes()
+        if request.cpu_model is not None:
+            model = await self._resolve_cpu_model(
+                request.cpu_model, await self._neighbours.query_changes()
             )
-            wanted = wanted.model_copy(update={"cpu_model": model})
-        return await self._machines.edit(wanted)
+            request = request.model_copy(update={"cpu_model": model})
+        return await self._vms.edit(request)
 
-    async def plan(self, wanted: OfVm) -> JsonObject:
+    async def plan(self, request: OfVm) -> JsonObject:
         """Rank all nodes, including this one, as hosts for a local VM."""
-        machine = self._inventory.machine(wanted.vm)
+        machine = self._inventory.find_vm(request.vm)
         runs = machine.id in self._power.guests
-        neighbours = await self._neighbours.look()
+        neighbours = await self._neighbours.query_all()
         own = await self._own.status()
         hosts = [
-            host_of(own, [vm for vm in self._machines.list() if vm["id"] != machine.id]),
-            *(host_of_neighbour(one, takes_calls=False) for one in neighbours),
+            host_of(own, [vm for vm in self._vms.list() if vm["id"] != machine.id]),
+            *(host_of_neighbour(one, needs_forwarding=False) for one in neighbours),
         ]
         need = need_of(machine, own, runs=runs)
         if runs:
-            hosts[0] = _without(hosts[0], need)
-        decided = await fleet(hosts, self._fill_to)
-        return shown(machine.name, decided.decide(need), self._names())
+            hosts[0] = _host_without_vm(hosts[0], need)
+        decided = await build_fleet(hosts, self._fill_to)
+        return decision_to_json(machine.name, decided.decide(need), self._node_names())
 
 
-def _without(host: Host, need: Need) -> Host:
+def _host_without_vm(host: Host, need: Need) -> Host:
     free = {name: amount + need.amounts.get(name, 0) for name, amount in host.free.items()}
     return host._replace(
         free=free,

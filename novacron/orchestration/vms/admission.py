@@ -14,13 +14,13 @@ from novacron.component import JsonObject
 from novacron.config.schema import VmSettings
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
-from novacron.orchestration.stored_records import load_records
+from novacron.orchestration.vms.failover_checks import check_can_fail_over, failover_blocker
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.names import Names
 from novacron.orchestration.vms.ports import check_ports
-from novacron.orchestration.vms.survival import check_survives, obstacle
 from novacron.record import Record
-from novacron.text import readable
+from novacron.tasks.stored_records import load_records
+from novacron.text import format_size
 from novacron.vm.cloud_init.seed import seed_files
 from novacron.vm.devices.registry import check_host, validate_devices
 from novacron.vm.errors import (
@@ -66,7 +66,7 @@ Part = Literal["node", "processor", "memory", "disks", "network"]
 """The category of a check, as reported by a migration dry run."""
 
 
-class _Case(Record):
+class _AdmissionRequest(Record):
     vm: Vm
     purpose: Purpose
     runs: bool
@@ -78,11 +78,11 @@ class _Case(Record):
         return f"cannot {self.purpose.value} {self.vm.name}"
 
     @property
-    def joins(self) -> bool:
+    def adds_vm(self) -> bool:
         """Whether the operation adds a VM to this node."""
         return self.purpose in _NEW | _ARRIVING
 
-    def touches(self, aspect: Callable[[Vm], object]) -> bool:
+    def changes(self, aspect: Callable[[Vm], object]) -> bool:
         """Return whether *aspect* changes: an edit is checked only for what it changes."""
         return self.before is None or aspect(self.before) != aspect(self.vm)
 
@@ -115,13 +115,13 @@ class Admission:
         self._hypervisor = hypervisor
         self._running = running
         self.names = Names(inventory)
-        self._kept_cordon: _Cordon | None = None
-        self._lent_bytes = 0
+        self._stored_cordon: _Cordon | None = None
+        self._migration_bytes = 0
         self._starting: dict[str, Vm] = {}
         host = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
         self.memory_bytes = host
         for_guests = guest_capacity_bytes(host - settings.reserved_memory_bytes)
-        self.memory_limit = max(0, int(for_guests * settings.memory_overcommit))
+        self.memory_limit_bytes = max(0, int(for_guests * settings.memory_overcommit))
         self.cpus = len(os.sched_getaffinity(0))
         self.cpu_limit = int(self.cpus * settings.cpu_overcommit)
 
@@ -131,7 +131,7 @@ class Admission:
         if unreadable:
             # Only a cordoned node has this record.
             cordons = [_Cordon(reason="the stored cordon record is unreadable")]
-        self._kept_cordon = cordons[0] if cordons else None
+        self._stored_cordon = cordons[0] if cordons else None
 
     async def admit(
         self,
@@ -147,15 +147,17 @@ class Admission:
         *runs*: the operation starts the VM. *saved_memory*: the guest resumes from saved or
         migrated memory. *before*: for an edit, the current VM.
         """
-        case = _Case(vm, purpose, runs or purpose is Purpose.START, saved_memory, before)
+        case = _AdmissionRequest(
+            vm, purpose, runs or purpose is Purpose.START, saved_memory, before
+        )
         for _, check in self._checks():
             await check(case)
 
-    async def review(
+    async def dry_run(
         self, vm: Vm, purpose: Purpose, *, runs: bool = False, saved_memory: bool = False
     ) -> dict[Part, NovaCronError]:
         """Run all admission checks and return the first error in each category."""
-        case = _Case(vm, purpose, runs or purpose is Purpose.START, saved_memory, None)
+        case = _AdmissionRequest(vm, purpose, runs or purpose is Purpose.START, saved_memory, None)
         refusals: dict[Part, NovaCronError] = {}
         for part, check in self._checks():
             try:
@@ -186,13 +188,13 @@ class Admission:
 
     # --- The checks ------------------------------------------------------------------------------
 
-    def _checks(self) -> Sequence[tuple[Part, Callable[[_Case], Awaitable[None]]]]:
+    def _checks(self) -> Sequence[tuple[Part, Callable[[_AdmissionRequest], Awaitable[None]]]]:
         # Capacity comes last: it changes fastest, and the other checks may block.
         return (
             ("node", self._check_version),
             ("node", self._check_placement),
             ("disks", self._check_images),
-            ("disks", self._check_survival),
+            ("disks", self._check_failover),
             ("disks", self._check_pools),
             ("node", self._check_devices),
             ("processor", self._check_saved_memory),
@@ -200,21 +202,21 @@ class Admission:
             ("memory", self._check_capacity),
         )
 
-    async def _check_version(self, case: _Case) -> None:
+    async def _check_version(self, case: _AdmissionRequest) -> None:
         check_receiver(case.vm, SPEC_VERSION, case.what, "this node")
 
-    async def _check_placement(self, case: _Case) -> None:
+    async def _check_placement(self, case: _AdmissionRequest) -> None:
         vm = case.vm
         # Only the node that holds the replica can take the VM over.
         last_resort = case.purpose is Purpose.FAIL_OVER and vm.replicate_seconds
-        if case.joins and not last_resort:
+        if case.adds_vm and not last_resort:
             self.check_cordon(vm.name)
         if case.purpose in _NAMING:
             await self.names.check(vm.name, vm.id)
         # Anti-affinity binds only new VMs: a drain or a backup restore may have no other node.
         if case.purpose in _NEW:
-            shunned = [other for name in vm.away_from for other in self._inventory.named(name)]
-            for other in (*shunned, *self._inventory.related.values()):
+            avoided = [other for name in vm.away_from for other in self._inventory.with_name(name)]
+            for other in (*avoided, *self._inventory.related.values()):
                 if other.id != vm.id and (other.name in vm.away_from or vm.name in other.away_from):
                     raise VmConflictError(
                         f"cannot place {vm.name} on this node",
@@ -222,9 +224,9 @@ class Admission:
                         remedy="choose another node with --on, or change --away-from",
                     )
 
-    async def _check_images(self, case: _Case) -> None:
+    async def _check_images(self, case: _AdmissionRequest) -> None:
         vm = case.vm
-        if case.purpose in _ARRIVING or not case.touches(lambda vm: (vm.kernel, vm.initrd)):
+        if case.purpose in _ARRIVING or not case.changes(lambda vm: (vm.kernel, vm.initrd)):
             return
         needed = {"kernel": vm.kernel, "initrd": vm.initrd}
         if case.purpose is Purpose.CREATE:
@@ -238,41 +240,41 @@ class Admission:
                     remedy="import the image again and recreate the VM; see `novacron image list`",
                 )
 
-    async def _check_survival(self, case: _Case) -> None:
+    async def _check_failover(self, case: _AdmissionRequest) -> None:
         vm, pools = case.vm, self._pools.all()
         if case.purpose is Purpose.FAIL_OVER:
-            if why := obstacle(vm, {}, pools):
+            if why := failover_blocker(vm, {}, pools):
                 raise VmUnavailableError(f"{vm.name} cannot run here", why=why)
         elif case.purpose in _NEW or case.purpose is Purpose.EDIT:
             # In other operations a VM that loses fail-over is shown as exposed and keeps running.
-            policy_changes = case.touches(lambda vm: (vm.on_node_loss, vm.replicate_seconds))
+            policy_changes = case.changes(lambda vm: (vm.on_node_loss, vm.replicate_seconds))
             if policy_changes or _pools_of(vm) - _pools_of(case.before):
-                check_survives(vm, self._inventory.images, pools)
+                check_can_fail_over(vm, self._inventory.images, pools)
 
-    async def _check_pools(self, case: _Case) -> None:
+    async def _check_pools(self, case: _AdmissionRequest) -> None:
         # A VM whose files are already in a pool must start even if the pool is full.
-        writes = case.joins and case.purpose is not Purpose.FAIL_OVER
+        writes = case.adds_vm and case.purpose is not Purpose.FAIL_OVER
         for name in sorted(_pools_of(case.vm) - _pools_of(case.before)):
             pool = self._pools.get(name)
             await self._pools.check(pool)
             if writes:
-                await self._pools.require(pool, 0, case.vm.name)
+                await self._pools.require_space(pool, 0, case.vm.name)
 
-    async def _check_devices(self, case: _Case) -> None:
+    async def _check_devices(self, case: _AdmissionRequest) -> None:
         vm = case.vm
-        if not (case.joins or case.runs):
+        if not (case.adds_vm or case.runs):
             return
-        if case.joins:
+        if case.adds_vm:
             validate_devices(vm)
         check_host(vm, self._settings.bridges)
-        if case.joins and any(disk.kind == "seed" for disk in vm.disks):
+        if case.adds_vm and any(disk.kind == "seed" for disk in vm.disks):
             seed_files(vm)
 
-    async def _check_saved_memory(self, case: _Case) -> None:
+    async def _check_saved_memory(self, case: _AdmissionRequest) -> None:
         """Check that this host supports the machine type and CPU model of the saved memory."""
         if not case.saved_memory:
             return
-        vm, facts = case.vm, await self._hypervisor.facts()
+        vm, facts = case.vm, await self._hypervisor.capabilities()
         if case.purpose is not Purpose.RESTORE:
             # A migration compares the CPUs of both hosts itself, feature by feature.
             what = f"cannot live-migrate {vm.name} to this node"
@@ -281,7 +283,7 @@ class Admission:
         what = f"cannot restore the memory of {vm.name}"
         remedy = f"migrate the VM to a node whose QEMU supports it, or boot a clone of the snapshot: novacron vm clone {vm.name} NEW --snapshot SNAPSHOT --start"
         check_machine_type(facts.qemu, vm, what, remedy)
-        current = self._inventory.machines.get(vm.id)
+        current = self._inventory.vms.get(vm.id)
         known_to_work = current in self._running() and not (current and current.restart_needed)
         if vm.cpu_model in ("", CPU_MODEL) or (
             known_to_work and current and current.cpu_model == vm.cpu_model
@@ -297,9 +299,9 @@ class Admission:
             why = f"QEMU {facts.qemu.text} rejects the CPU model {vm.cpu_model}: {exc.why}"
             raise VmUnavailableError(what, why=why, remedy=remedy) from exc
 
-    async def _check_network(self, case: _Case) -> None:
+    async def _check_network(self, case: _AdmissionRequest) -> None:
         vm = case.vm
-        if not case.touches(lambda vm: vm.nics):
+        if not case.changes(lambda vm: vm.nics):
             return
         if case.purpose in (Purpose.CREATE, Purpose.EDIT):
             for nic in vm.nics:
@@ -313,34 +315,34 @@ class Admission:
             running = self._running()
             await check_ports(vm, running, next((one for one in running if one.id == vm.id), None))
 
-    async def _check_capacity(self, case: _Case) -> None:
+    async def _check_capacity(self, case: _AdmissionRequest) -> None:
         if case.runs:
             holders = self._starting | {vm.id: vm for vm in self._running()}
-            self.check_room(case.vm, holders.values())
-        elif case.touches(lambda vm: (vm.cpus, vm.memory_bytes)):
+            self.check_free_capacity(case.vm, holders.values())
+        elif case.changes(lambda vm: (vm.cpus, vm.memory_bytes)):
             self.check_size(case.vm)
 
     # --- Cordon and capacity ---------------------------------------------------------------------
 
     @property
-    def _cordon(self) -> _Cordon | None:
+    def _active_cordon(self) -> _Cordon | None:
         """The node's cordon, or None if there is none or it has expired."""
-        kept = self._kept_cordon
-        over = kept is not None and kept.until is not None and kept.until <= time.time()
-        return None if over else kept
+        stored = self._stored_cordon
+        expired = stored is not None and stored.until is not None and stored.until <= time.time()
+        return None if expired else stored
 
     async def cordon(self, reason: str, until: float | None = None) -> None:
         cordon = _Cordon(reason=reason, until=until)
         await self._records.apply(Put("cordon", "node", None, cordon.model_dump_json()))
-        self._kept_cordon = cordon
+        self._stored_cordon = cordon
 
     async def uncordon(self) -> None:
         await self._records.apply(Remove("cordon", "node"))
-        self._kept_cordon = None
+        self._stored_cordon = None
 
     def check_cordon(self, name: str) -> None:
         """Raise VmConflictError if this node is cordoned and so accepts no new VMs."""
-        if (cordon := self._cordon) is not None:
+        if (cordon := self._active_cordon) is not None:
             why = "the node is cordoned"
             if cordon.until is not None:
                 why += time.strftime(" until %Y-%m-%d %H:%M %Z", time.localtime(cordon.until))
@@ -350,71 +352,75 @@ class Admission:
                 remedy="choose another node, or run `novacron node uncordon`",
             )
 
-    def check_size(self, machine: Vm) -> None:
+    def check_size(self, vm: Vm) -> None:
         """Raise VmCapacityError if *vm* alone exceeds this host's memory or vCPU limit."""
-        if machine.memory_bytes > self.memory_limit:
+        if vm.memory_bytes > self.memory_limit_bytes:
             raise VmCapacityError(
-                f"{machine.name} is too large for this host",
-                why=f"the VM needs {readable(machine.memory_bytes)} of memory; the limit for VMs is {readable(self.memory_limit)} of {readable(self.memory_bytes)}",
+                f"{vm.name} is too large for this host",
+                why=f"the VM needs {format_size(vm.memory_bytes)} of memory; the limit for VMs is {format_size(self.memory_limit_bytes)} of {format_size(self.memory_bytes)}",
                 remedy="reduce the VM's memory with --memory",
                 key="vm.memory_overcommit",
             )
-        if machine.cpus > self.cpu_limit:
+        if vm.cpus > self.cpu_limit:
             raise VmCapacityError(
-                f"{machine.name} is too large for this host",
-                why=f"the VM needs {machine.cpus} vCPUs; the limit for VMs is {self.cpu_limit}",
+                f"{vm.name} is too large for this host",
+                why=f"the VM needs {vm.cpus} vCPUs; the limit for VMs is {self.cpu_limit}",
                 remedy="reduce the VM's vCPUs with --cpus",
                 key="vm.cpu_overcommit",
             )
 
     @contextlib.contextmanager
-    def lending(self, memory_bytes: int) -> Iterator[None]:
+    def reserving_migration_memory(self, memory_bytes: int) -> Iterator[None]:
         """Reserve host memory for a migration's page cache, so that no VM is given it."""
-        self._lent_bytes += memory_bytes
+        self._migration_bytes += memory_bytes
         try:
             yield
         finally:
-            self._lent_bytes -= memory_bytes
+            self._migration_bytes -= memory_bytes
 
-    def _committed(self, running: Iterable[Vm]) -> int:
+    def _committed_bytes(self, running: Iterable[Vm]) -> int:
         """Return the memory committed to VMs and migrations; the latter never exceed the limit."""
-        machines = sum(machine.memory_bytes for machine in running)
-        return max(machines, min(machines + self._lent_bytes, self.memory_limit))
+        vm_bytes = sum(vm.memory_bytes for vm in running)
+        return max(vm_bytes, min(vm_bytes + self._migration_bytes, self.memory_limit_bytes))
 
-    def check_room(self, machine: Vm, running: Iterable[Vm]) -> None:
+    def check_free_capacity(self, vm: Vm, running: Iterable[Vm]) -> None:
         """Raise VmCapacityError if the *running* VMs leave too little memory or vCPUs for *vm*."""
-        self.check_size(machine)
-        others = [other for other in running if other.id != machine.id]
-        memory = self._committed(others)
-        if memory + machine.memory_bytes > self.memory_limit:
+        self.check_size(vm)
+        others = [other for other in running if other.id != vm.id]
+        memory = self._committed_bytes(others)
+        if memory + vm.memory_bytes > self.memory_limit_bytes:
             raise VmCapacityError(
-                f"not enough memory for {machine.name}",
-                why=f"the VM needs {readable(machine.memory_bytes)}, but only {readable(self.memory_limit - memory)} of {readable(self.memory_limit)} is free after {len(others)} running VMs"
-                + (f" and {readable(self._lent_bytes)} for migrations" if self._lent_bytes else ""),
+                f"not enough memory for {vm.name}",
+                why=f"the VM needs {format_size(vm.memory_bytes)}, but only {format_size(self.memory_limit_bytes - memory)} of {format_size(self.memory_limit_bytes)} is free after {len(others)} running VMs"
+                + (
+                    f" and {format_size(self._migration_bytes)} for migrations"
+                    if self._migration_bytes
+                    else ""
+                ),
                 remedy="stop a VM, reduce --memory, or raise the overcommit ratio",
                 key="vm.memory_overcommit",
             )
         cpus = sum(other.cpus for other in others)
-        if cpus + machine.cpus > self.cpu_limit:
+        if cpus + vm.cpus > self.cpu_limit:
             raise VmCapacityError(
-                f"not enough vCPUs for {machine.name}",
-                why=f"the VM needs {machine.cpus}, but only {self.cpu_limit - cpus} of {self.cpu_limit} are free",
+                f"not enough vCPUs for {vm.name}",
+                why=f"the VM needs {vm.cpus}, but only {self.cpu_limit - cpus} of {self.cpu_limit} are free",
                 remedy="stop a VM, or raise the overcommit ratio",
                 key="vm.cpu_overcommit",
             )
 
     def view(self, running: Sequence[Vm]) -> JsonObject:
         """Return the node's cordon state and capacity as JSON."""
-        cordon = self._cordon
+        cordon = self._active_cordon
         return {
             "cordoned": cordon is not None,
             "reason": cordon.reason if cordon else "",
             "until": cordon.until if cordon else None,
             "memory_bytes": self.memory_bytes,
-            "memory_committed_bytes": self._committed(running),
-            "memory_limit_bytes": self.memory_limit,
+            "memory_committed_bytes": self._committed_bytes(running),
+            "memory_limit_bytes": self.memory_limit_bytes,
             "cpus": self.cpus,
-            "cpus_committed": sum(machine.cpus for machine in running),
+            "cpus_committed": sum(vm.cpus for vm in running),
             "cpus_limit": self.cpu_limit,
         }
 

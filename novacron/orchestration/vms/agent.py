@@ -12,11 +12,11 @@ import trio
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import HostRecords
 from novacron.orchestration.containment import contained
-from novacron.orchestration.tasks.queue import BeforeTask, Task, Tasks
 from novacron.orchestration.vms.autostart import Autostart
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
+from novacron.tasks.queue import BeforeTask, Task, Tasks
 from novacron.units import MIB
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
@@ -28,11 +28,11 @@ from novacron.vm.storage.pools import Pools, pools_of
 
 log = logging.getLogger("novacron.agent")
 
-LOOK = 2.0
-ROOM = 64 * MIB
+SPACE_POLL_SECONDS = 2.0
+MIN_FREE_BYTES = 64 * MIB
 """Free space needed to resume a VM that ran out of space (at most 5 % of the pool).
 Doubles on each repeat, so that a nearly full pool does not make the VM flap."""
-MOST_DOUBLINGS = 6
+MAX_DOUBLINGS = 6
 TRIM_INTERVAL_SECONDS = 10.0
 
 WITHOUT_POOL = frozenset({"vm.stop", "vm.settle"})
@@ -58,7 +58,7 @@ class Agent:
         self._tasks = tasks
         self._fence = fence
         self._autostart = Autostart(inventory, hypervisor, power, tasks, records, settings, fence)
-        self._full: dict[str, tuple[float, int]] = {}
+        self._out_of_space: dict[str, tuple[float, int]] = {}
         """By VM id: when the VM last ran out of space, and how many times."""
 
     async def run(self, nursery: trio.Nursery, before_task: BeforeTask) -> None:
@@ -67,7 +67,7 @@ class Agent:
         missing = await self._autostart.plan()
         await self._tasks.run(nursery, partial(self._before_task, before_task), self._confirm_owner)
         nursery.start_soon(self._autostart.start_all, missing)
-        nursery.start_soon(self._give_space_back)
+        nursery.start_soon(self._resume_out_of_space_vms)
         nursery.start_soon(self._trim_logs)
 
     async def _before_task(self, then: BeforeTask, task: Task) -> None:
@@ -78,9 +78,9 @@ class Agent:
             for earlier in takewhile(lambda one: one.id != task.id, self._tasks.active(id)):
                 if earlier.overtakes:
                     with contextlib.suppress(KeyError):  # already ended and pruned
-                        await self._tasks.ended(earlier.id)
+                        await self._tasks.wait_ended(earlier.id)
             await self._power.wait_automatic_start(id)
-            if (vm := self._inventory.machines.get(id)) and task.kind not in WITHOUT_POOL:
+            if (vm := self._inventory.vms.get(id)) and task.kind not in WITHOUT_POOL:
                 await self._pools.require_present(pools_of(vm, self._inventory.images))
         await self._confirm_owner(task)
         await then(task)
@@ -91,44 +91,42 @@ class Agent:
 
     # --- Full disks ------------------------------------------------------------------------------
 
-    async def _give_space_back(self) -> None:
+    async def _resume_out_of_space_vms(self) -> None:
         """Resume VMs that were paused by a full pool once it has free space."""
         while True:
-            await trio.sleep(LOOK)
+            await trio.sleep(SPACE_POLL_SECONDS)
             for id, guest in list(self._power.guests.items()):
-                if guest.full is None:
+                if guest.full_disk is None:
                     continue
-                machine = self._inventory.machines.get(id)
+                vm = self._inventory.vms.get(id)
                 # A VM in migration hand-over may already be running on the destination.
-                if machine is not None and not (machine.move and machine.move.state == "leaving"):
-                    with contained("resume a VM that ran out of space", machine.name):
-                        await self._try_again(machine, guest)
+                if vm is not None and not (vm.move and vm.move.state == "leaving"):
+                    with contained("resume a VM that ran out of space", vm.name):
+                        await self._resume_if_space_free(vm, guest)
 
-    async def _try_again(self, machine: Vm, guest: Guest) -> None:
-        name = guest.full
-        disk = next((disk for disk in machine.disks if disk.name == name), None)
+    async def _resume_if_space_free(self, vm: Vm, guest: Guest) -> None:
+        name = guest.full_disk
+        disk = next((disk for disk in vm.disks if disk.name == name), None)
         if disk is None:
             return
-        since, times = self._full.get(machine.id, (0.0, 0))
+        since, times = self._out_of_space.get(vm.id, (0.0, 0))
         if guest.full_since != since:
-            times = min(times + 1, MOST_DOUBLINGS)
-            self._full[machine.id] = guest.full_since, times
+            times = min(times + 1, MAX_DOUBLINGS)
+            self._out_of_space[vm.id] = guest.full_since, times
             log.warning(
                 "VM paused: no space left for disk %s in pool %s",
                 name,
                 disk.pool,
-                extra={"vm": machine.name},
+                extra={"vm": vm.name},
             )
         try:
             size, free = await self._pools.space(self._pools.get(disk.pool))
         except VmError:
             return
-        if free >= min(ROOM, size // 20) * 2 ** (times - 1):
+        if free >= min(MIN_FREE_BYTES, size // 20) * 2 ** (times - 1):
             with contextlib.suppress(VmError):
                 await guest.resume()
-                log.info(
-                    "VM resumed: the storage pool has free space again", extra={"vm": machine.name}
-                )
+                log.info("VM resumed: the storage pool has free space again", extra={"vm": vm.name})
 
     # --- Consoles --------------------------------------------------------------------------------
 
@@ -137,7 +135,7 @@ class Agent:
         while True:
             await trio.sleep(TRIM_INTERVAL_SECONDS)
             for id in list(self._power.guests):
-                for name in (CONSOLE_LOG, error_log.NAME):
+                for name in (CONSOLE_LOG, error_log.FILE_NAME):
                     path = self._hypervisor.directory(id) / name
                     with contextlib.suppress(OSError):
                         await trio.to_thread.run_sync(console_log.trim, path)

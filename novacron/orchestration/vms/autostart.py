@@ -13,11 +13,11 @@ from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import HostRecords, Put
 from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
-from novacron.orchestration.stored_records import load_records
-from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power, restarts_after
+from novacron.tasks.queue import Tasks
+from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
@@ -67,7 +67,7 @@ class Autostart:
         boots, _ = await load_records(self._records, "host_boot", _HostBoot, "boot")
         rebooted = not boots or boots[0].id != self._boot_id
         left_over = set() if rebooted else set(boots[0].pending)
-        for vm in list(self._inventory.machines.values()):
+        for vm in list(self._inventory.vms.values()):
             if vm.id in self._power.guests:
                 continue
             with contained("decide whether to start a VM", vm.name):
@@ -78,18 +78,18 @@ class Autostart:
                     self._pending.add(vm.id)
                 elif vm.wanted != "running":
                     continue
-                elif vm.id in left_over or await self._starts_again(vm, rebooted=rebooted):
+                elif vm.id in left_over or await self._should_restart(vm, rebooted=rebooted):
                     self._pending.add(vm.id)
                 elif not busy:
                     await self._inventory.update(vm.id, wanted="stopped")
         if rebooted or self._pending != left_over:
             await self._save_pending()
-        return [vm for vm in self._inventory.machines.values() if vm.id in self._pending]
+        return [vm for vm in self._inventory.vms.values() if vm.id in self._pending]
 
-    async def _starts_again(self, vm: Vm, *, rebooted: bool) -> bool:
+    async def _should_restart(self, vm: Vm, *, rebooted: bool) -> bool:
         if rebooted:
             return vm.autostart != "never"
-        return restarts_after(vm, clean=await self._hypervisor.how_it_ended(vm.id) == "exit 0")
+        return restarts_after(vm, clean=await self._hypervisor.exit_status(vm.id) == "exit 0")
 
     async def _save_pending(self) -> None:
         boot = _HostBoot(id=self._boot_id, pending=tuple(sorted(self._pending)))
@@ -110,7 +110,7 @@ class Autostart:
             self._pending.discard(vm.id)
             await self._save_pending()
             with contained("check whether a VM is ready", vm.name):
-                await self._until_ready(vm)
+                await self._wait_until_ready(vm)
             ready[vm.id].set()
 
         async with trio.open_nursery() as nursery:
@@ -134,7 +134,7 @@ class Autostart:
 
     async def _wait_for_dependencies(self, vm: Vm, ready: dict[str, trio.Event]) -> None:
         """Wait until the VMs in ``vm.after`` are ready; a timeout ends a cycle or a stuck wait."""
-        others = [one for one in self._inventory.machines.values() if one.name in vm.after]
+        others = [one for one in self._inventory.vms.values() if one.name in vm.after]
         with trio.move_on_after(self._settings.ready_timeout) as scope:
             for other in others:
                 if other.id in ready and other.id != vm.id:
@@ -146,7 +146,7 @@ class Autostart:
                 extra={"vm": vm.name, "after": [other.name for other in others]},
             )
 
-    async def _until_ready(self, vm: Vm) -> None:
+    async def _wait_until_ready(self, vm: Vm) -> None:
         guest = self._power.guests.get(vm.id)
         if guest is None or vm.ready == "started":
             return
@@ -159,9 +159,9 @@ class Autostart:
 
 async def _is_ready(vm: Vm, guest: Guest) -> bool:
     if vm.ready == "agent":
-        return await guest.agent.answers()
+        return await guest.agent.ping()
     with contextlib.suppress(VmError, OSError):
-        stream = await guest.port(int(vm.ready.removeprefix("tcp:")))
+        stream = await guest.connect_port(int(vm.ready.removeprefix("tcp:")))
         await stream.aclose()
         return True
     return False

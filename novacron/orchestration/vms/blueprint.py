@@ -7,7 +7,7 @@ from typing import Any
 
 from novacron.orchestration.requests import CreateVm, EditVm
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.text import readable
+from novacron.text import format_size
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import check_user_data, read_ssh_key
 from novacron.vm.devices.cdrom import cdrom_disk
@@ -21,61 +21,61 @@ from novacron.vm.spec import Disk, Image, Nic, Vm, new_id
 from novacron.vm.storage.volumes import new_name
 
 
-def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
+def build_vm(request: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
     """Build the VM record for a create request. Raises VmNotFoundError, VmInvalidError."""
     id = new_id()
     disks = []
-    image = inventory.image(wanted.image, ("disk",)) if wanted.image else None
-    if image is not None or wanted.disk_bytes is not None:
-        disks.append(_root(wanted, id, image))
-    kernel = inventory.image(wanted.kernel, ("boot",)) if wanted.kernel else None
-    initrd = inventory.image(wanted.initrd, ("boot",)) if wanted.initrd else None
-    if kernel is None and (initrd is not None or wanted.append):
+    image = inventory.image(request.image, ("disk",)) if request.image else None
+    if image is not None or request.disk_bytes is not None:
+        disks.append(_root_disk(request, id, image))
+    kernel = inventory.image(request.kernel, ("boot",)) if request.kernel else None
+    initrd = inventory.image(request.initrd, ("boot",)) if request.initrd else None
+    if kernel is None and (initrd is not None or request.append):
         raise VmInvalidError(
-            f"cannot create {wanted.name}",
+            f"cannot create {request.name}",
             why="an initrd or a kernel command line requires a kernel",
             remedy="specify a kernel with --kernel",
         )
-    medium = inventory.image(wanted.iso, ("iso",)) if wanted.iso else None
-    if medium is not None:
-        disks.append(cdrom_disk(medium))
+    iso = inventory.image(request.iso, ("iso",)) if request.iso else None
+    if iso is not None:
+        disks.append(cdrom_disk(iso))
     if not disks and kernel is None:
         raise VmInvalidError(
-            f"cannot create {wanted.name}",
+            f"cannot create {request.name}",
             why="no boot source was given",
             remedy="specify an image with --image (`novacron image list`), an ISO with --iso, or a kernel with --kernel",
         )
-    if image is not None or kernel is not None or wanted.ssh_keys or wanted.user_data:
-        disks.append(seed_disk(id, wanted.pool))
-    settings = _given_settings(wanted, inventory)
+    if image is not None or kernel is not None or request.ssh_keys or request.user_data:
+        disks.append(seed_disk(id, request.pool))
+    settings = _given_settings(request, inventory)
     settings.setdefault("cpu_model", CPU_MODEL)
-    settings.setdefault("display", "vnc" if medium else "none")
-    settings["append"] = wanted.append or ("console=ttyS0" if kernel else "")
+    settings.setdefault("display", "vnc" if iso else "none")
+    settings["append"] = request.append or ("console=ttyS0" if kernel else "")
     vm = Vm(
         **settings,
         id=id,
-        name=wanted.name,
-        pool=wanted.pool,
+        name=request.name,
+        pool=request.pool,
         machine_type=machine_type,
         kernel=kernel.id if kernel else None,
         initrd=initrd.id if initrd else None,
         disks=tuple(disks),
         nics=(
             Nic(
-                kind="bridge" if wanted.bridge else "user",
-                bridge=wanted.bridge,
+                kind="bridge" if request.bridge else "user",
+                bridge=request.bridge,
                 mac=new_mac(),
-                publish=tuple(port.stored() for port in wanted.publish),
+                publish=tuple(port.stored() for port in request.publish),
             ),
         ),
-        image=(image or medium or kernel).name if image or medium or kernel else None,  # type: ignore[union-attr]
-        ssh_keys=tuple(key for text in wanted.ssh_keys for key in read_ssh_key(text)),
-        user_data=check_user_data(wanted.user_data) if wanted.user_data else "",
+        image=(image or iso or kernel).name if image or iso or kernel else None,  # type: ignore[union-attr]
+        ssh_keys=tuple(key for text in request.ssh_keys for key in read_ssh_key(text)),
+        user_data=check_user_data(request.user_data) if request.user_data else "",
     )
     return inventory.with_current_names(vm)
 
 
-def edited(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
+def apply_edit(vm: Vm, request: EditVm, inventory: Inventory) -> Vm:
     """Return a copy of *vm* with the changes in *request* applied.
 
     Raises VmNotFoundError, VmInvalidError: ``after`` names no VM of this node.
@@ -109,7 +109,7 @@ def _given_settings(request: CreateVm | EditVm, inventory: Inventory) -> dict[st
     if "memory_bytes" in given:
         given["memory_bytes"] -= given["memory_bytes"] % MIB
     if "after" in given:
-        given["after"] = tuple(inventory.machine(reference).name for reference in given["after"])
+        given["after"] = tuple(inventory.find_vm(reference).name for reference in given["after"])
     return given
 
 
@@ -118,17 +118,17 @@ def new_mac() -> str:
     return "52:54:00:" + ":".join(f"{byte:02x}" for byte in secrets.token_bytes(3))
 
 
-def _root(wanted: CreateVm, id: str, image: Image | None) -> Disk:
-    size = wanted.disk_bytes or (image.size_bytes if image else 0)
+def _root_disk(request: CreateVm, id: str, image: Image | None) -> Disk:
+    size = request.disk_bytes or (image.size_bytes if image else 0)
     if image is not None and size < image.size_bytes:
         raise VmInvalidError(
-            f"cannot create a {readable(size)} disk for {wanted.name}",
-            why=f"image {image.name} needs at least {readable(image.size_bytes)}",
-            remedy=f"use --disk {readable(image.size_bytes).replace(' ', '')} or more, or omit --disk",
+            f"cannot create a {format_size(size)} disk for {request.name}",
+            why=f"image {image.name} needs at least {format_size(image.size_bytes)}",
+            remedy=f"use --disk {format_size(image.size_bytes).replace(' ', '')} or more, or omit --disk",
         )
     return Disk(
         name="root",
-        pool=wanted.pool,
+        pool=request.pool,
         file=new_name(id, "root"),
         size_bytes=size,
         image=image.id if image else None,

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from novacron.orchestration.tasks.queue import TaskContext
-from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.overlays import Overlays
 from novacron.record import Record
+from novacron.tasks.queue import TaskContext
 from novacron.vm.devices import state_files
-from novacron.vm.live import live_layers
+from novacron.vm.live import overlays as live_layers
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
@@ -24,7 +24,7 @@ class Capture(Record):
 
 
 async def capture(
-    task: TaskContext, pools: Pools, layers: Layers, vm: Vm, guest: Guest | None
+    task: TaskContext, pools: Pools, layers: Overlays, vm: Vm, guest: Guest | None
 ) -> Capture:
     """Capture *vm*, which *task* holds, by adding overlays that the next merge removes."""
     task.progress(f"creating overlays for the disks of {vm.name}")
@@ -32,6 +32,6 @@ async def capture(
     if guest is None:
         return Capture(vm, await state_files.read_all(pools, vm, {}))
     async with guest.frozen() as frozen:
-        await live_layers.put_on(guest, overlays)
+        await live_layers.switch_overlays(guest, overlays)
         state = await state_files.read_all(pools, vm, {})
     return Capture(vm, state, frozen)

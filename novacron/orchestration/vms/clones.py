@@ -11,17 +11,17 @@ from functools import partial
 from pydantic import Field
 
 from novacron.orchestration.requests import CloneVm
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.capture import Capture, capture
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.provisioner import UndoCreate
-from novacron.orchestration.vms.snapshots import Snapshots, as_it_was
+from novacron.orchestration.vms.snapshots import Snapshots, vm_at_snapshot
 from novacron.orchestration.vms.views import summary
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments
 from novacron.vm.devices import registry, state_files
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
@@ -54,7 +54,7 @@ class Clones:
         power: Power,
         admission: Admission,
         tasks: Tasks,
-        layers: Layers,
+        overlays: Overlays,
         snapshots: Snapshots,
     ) -> None:
         self._inventory = inventory
@@ -63,17 +63,19 @@ class Clones:
         self._power = power
         self._admission = admission
         self._tasks = tasks
-        self._layers = layers
+        self._overlays = overlays
         self._snapshots = snapshots
         tasks.register(CreateClone, self._clone)
 
     async def clone(self, request: CloneVm, caller: str) -> Task:
         """Queue a task that clones a VM, with a new id, MACs and host name. Raises VmError."""
-        original = self._inventory.machine(request.vm)
+        original = self._inventory.find_vm(request.vm)
         snapshot = None
         if request.snapshot is not None:
             snapshot = self._snapshots.find(original, request.snapshot)
-        clone = copy_of(as_it_was(original, snapshot) if snapshot else original, request.name)
+        clone = clone_record(
+            vm_at_snapshot(original, snapshot) if snapshot else original, request.name
+        )
         await self._admission.admit(clone, Purpose.CLONE, runs=request.start)
         arguments = CreateClone(
             original=original.id,
@@ -87,42 +89,46 @@ class Clones:
 
     async def _clone(self, task: TaskContext, arguments: CreateClone) -> None:
         # First, because it completes an interrupted merge, which may change the record.
-        guest = None if arguments.snapshot else await self._layers.guest(arguments.original)
-        source = self._inventory.machine(arguments.original)
-        snapshot = _snapshot_of(source, arguments) if arguments.snapshot else None
+        guest = (
+            None
+            if arguments.snapshot
+            else await self._overlays.reconciled_guest(arguments.original)
+        )
+        source = self._inventory.find_vm(arguments.original)
+        snapshot = _source_snapshot(source, arguments) if arguments.snapshot else None
         if snapshot is not None:
-            source = as_it_was(source, snapshot)
-        clone = copy_of(source, arguments.machine.name, arguments.machine.id)
+            source = vm_at_snapshot(source, snapshot)
+        clone = clone_record(source, arguments.machine.name, arguments.machine.id)
         await self._admission.admit(clone, Purpose.CLONE, runs=arguments.start)
         async with self._admission.names.reserving(clone.name, clone.id):
             await task.record_undo(UndoCreate(id=clone.id), self._inventory.to_record(clone))
             self._inventory.cache(clone)
         if guest is not None:
-            captured = await capture(task, self._pools, self._layers, source, guest)
+            captured = await capture(task, self._pools, self._overlays, source, guest)
         else:
             copies = snapshot.state_files if snapshot else {}
             captured = Capture(source, await state_files.read_all(self._pools, source, copies))
         await registry.create_files(self._pools, clone)
         await state_files.write_all(self._pools, clone, captured.state)
         for disk, copy in zip(*map(registry.writable_disks, (source, clone)), strict=True):
-            await self._copy(task, disk, copy)
+            await self._copy_disk(task, disk, copy)
         if guest is not None:
-            await self._layers.tidy(source.id, running=task)
+            await self._overlays.consolidate(source.id, task=task)
         if arguments.start:
             task.progress(f"starting {clone.name}")
             await self._power.start(await self._inventory.update(clone.id, wanted="running"))
-        clone = self._inventory.machine(clone.id)
+        clone = self._inventory.find_vm(clone.id)
         shown = summary(clone, self._power, "", self._hypervisor.accelerator_name)
         await task.commit(result={"vm": shown, "frozen": captured.frozen})
 
-    async def _copy(self, task: TaskContext, source: Disk, copy: Disk) -> None:
+    async def _copy_disk(self, task: TaskContext, source: Disk, copy: Disk) -> None:
         image = self._inventory.images.get(source.image) if source.image else None
         volume = Volume(source.pool, source.file)
-        report = partial(_report, task, source.name)
+        report = partial(_report_copy_progress, task, source.name)
         await driver_for(self._pools, copy.pool).copy_from(copy.file, volume, image, report)
 
 
-def copy_of(vm: Vm, name: str, id: str = "") -> Vm:
+def clone_record(vm: Vm, name: str, id: str = "") -> Vm:
     """Return a stopped copy of *vm* with a new cloud-init identity and no published ports."""
     id = id or new_id()
     drives = (registry.drive_of(disk).copied_to(id, disk.pool) for disk in vm.disks)
@@ -139,7 +145,7 @@ def copy_of(vm: Vm, name: str, id: str = "") -> Vm:
     return Vm.model_validate(vm.model_dump(include=set(VmSpec.model_fields)) | own)
 
 
-def _snapshot_of(vm: Vm, arguments: CreateClone) -> Snapshot:
+def _source_snapshot(vm: Vm, arguments: CreateClone) -> Snapshot:
     sources = set(arguments.sources.values())
     for snapshot in vm.snapshots:
         if snapshot.id == arguments.snapshot_id:
@@ -153,5 +159,5 @@ def _snapshot_of(vm: Vm, arguments: CreateClone) -> Snapshot:
     )
 
 
-def _report(task: TaskContext, disk_name: str, fraction: float) -> None:
+def _report_copy_progress(task: TaskContext, disk_name: str, fraction: float) -> None:
     task.progress(f"copying {disk_name}", round(fraction * 100), 100, "")

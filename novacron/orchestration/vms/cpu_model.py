@@ -8,7 +8,7 @@ from novacron.placement.processors import NAMED_LEVELS, level_of
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.command_line import CPU_MODEL
-from novacron.vm.qemu.cpu_models import spell_model
+from novacron.vm.qemu.cpu_models import normalize_model
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 
 log = logging.getLogger("novacron.vm")
@@ -23,9 +23,9 @@ async def checked_cpu_model(hypervisor: Hypervisor, text: str) -> str:
     """
     if text == CPU_MODEL:
         return text
-    facts = await hypervisor.facts()
+    facts = await hypervisor.capabilities()
     qemu, accelerator = facts.qemu, facts.accelerator.name
-    model = spell_model(text, await hypervisor.cpu_models())
+    model = normalize_model(text, await hypervisor.cpu_models())
     if hypervisor.cpu.problem:
         # Already reported; do not wait again for a probe that hangs.
         return model

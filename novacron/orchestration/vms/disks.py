@@ -8,14 +8,10 @@ from functools import partial
 
 import trio
 
-from novacron.orchestration.references import find
 from novacron.orchestration.requests import AddDisk, RemoveDisk, ResizeDisk
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments, UndoStep
-from novacron.orchestration.tasks.rollback import Trashed
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.restores import Restores
 from novacron.orchestration.vms.trash.entries import (
@@ -25,8 +21,12 @@ from novacron.orchestration.vms.trash.entries import (
     with_snapshot,
     without_snapshot,
 )
-from novacron.orchestration.vms.trash.store import TrashStore, announce
-from novacron.text import readable
+from novacron.orchestration.vms.trash.store import TrashStore, log_trashed
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.references import find
+from novacron.tasks.rollback import Trashed
+from novacron.text import format_size
 from novacron.vm.devices.pci import free_disk_slot
 from novacron.vm.devices.registry import drive_of, writable_disks
 from novacron.vm.errors import (
@@ -91,7 +91,7 @@ class Disks:
         hypervisor: Hypervisor,
         admission: Admission,
         tasks: Tasks,
-        layers: Layers,
+        overlays: Overlays,
         restores: Restores,
         trash_store: TrashStore,
     ) -> None:
@@ -100,7 +100,7 @@ class Disks:
         self._hypervisor = hypervisor
         self._admission = admission
         self._tasks = tasks
-        self._layers = layers
+        self._overlays = overlays
         self._restores = restores
         self._trash = trash_store
         tasks.register(AddDiskTask, self._add)
@@ -113,8 +113,8 @@ class Disks:
 
     async def add(self, request: AddDisk, caller: str) -> Task:
         """Queue a task that adds an empty disk, hot-plugged if the VM runs. Raises VmError."""
-        vm = self._inventory.machine(request.vm)
-        size = volumes.rounded(request.size_bytes, f"create the disk {request.name}")
+        vm = self._inventory.find_vm(request.vm)
+        size = volumes.round_disk_size(request.size_bytes, f"create the disk {request.name}")
         pool = self._pools.get(request.pool or vm.pool)
         arguments = AddDiskTask(id=vm.id, name=request.name, pool=pool.name, size=size)
         await self._new_disk(vm, arguments)
@@ -123,7 +123,9 @@ class Disks:
     async def _new_disk(self, vm: Vm, arguments: AddDiskTask) -> Disk:
         _check_name(vm, arguments.name)
         pool = self._pools.get(arguments.pool)
-        await self._pools.require(pool, volumes.THIN, f"the disk {arguments.name}")
+        await self._pools.require_space(
+            pool, volumes.EMPTY_VOLUME_BYTES, f"the disk {arguments.name}"
+        )
         disk = Disk(
             name=arguments.name,
             pool=pool.name,
@@ -135,7 +137,7 @@ class Disks:
         return disk
 
     async def _add(self, context: TaskContext, arguments: AddDiskTask) -> None:
-        vm = self._inventory.machine(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
         disk = await self._new_disk(vm, arguments)
         guest = await self._guest_for(vm, disk)
         await context.record_undo(UndoAddDisk(id=vm.id, disk=disk))
@@ -169,7 +171,7 @@ class Disks:
 
     async def _guest_for(self, vm: Vm, disk: Disk) -> Guest | None:
         """Return the guest to hot-plug *disk* into, or None if the VM is not running."""
-        guest = await self._layers.guest(vm.id)
+        guest = await self._overlays.reconciled_guest(vm.id)
         if guest is not None:
             running = await self._hypervisor.hardware(vm)
             if disk.pool not in {vm.pool, *(one.pool for one in writable_disks(running))}:
@@ -192,17 +194,17 @@ class Disks:
         # Too late to cancel: once the guest has the disk, it may refuse to release it.
         with trio.CancelScope(shield=True):
             if guest is not None:
-                await self._hypervisor.admit_volume(disk.pool, disk.file)
+                await self._hypervisor.grant_volume_access(disk.pool, disk.file)
                 await hot_plug.plug(self._hypervisor, guest, vm, disk)
             await self._commit(context, vm, disk, change)
 
     async def _undo_add(self, undo: UndoAddDisk) -> Trashed:
         disk = undo.disk
-        vm = self._inventory.machines.get(undo.id)
+        vm = self._inventory.vms.get(undo.id)
         if vm is None or any(one.id == disk.id for one in vm.disks):
             return None
-        await self._trash.available([disk.pool])
-        guest = await self._layers.guest(vm.id)
+        await self._trash.require_pools([disk.pool])
+        guest = await self._overlays.reconciled_guest(vm.id)
         # QEMU identifies a device by disk name, which a newer disk may have reused.
         if guest is not None and all(one.name != disk.name for one in vm.disks):
             await hot_plug.unplug(self._hypervisor, guest, vm, disk)
@@ -211,11 +213,11 @@ class Disks:
         if disk.file in named:
             return None
         if await self._trash.any_written([disk]):
-            entry = displaced_disk(vm, disk, new_id(), self._trash.mark("rollback"))
+            entry = displaced_disk(vm, disk, new_id(), self._trash.new_marker("rollback"))
             vm = await self._inventory.modify(vm.id, lambda now: with_snapshot(now, entry))
-            kept = entries_of_vm(vm)[-1]
-            announce(kept)
-            return [kept.summary()]
+            trashed = entries_of_vm(vm)[-1]
+            log_trashed(trashed)
+            return [trashed.summary()]
         await driver_for(self._pools, disk.pool).delete(disk.file)
         return None
 
@@ -223,7 +225,7 @@ class Disks:
 
     async def resize(self, request: ResizeDisk, caller: str) -> Task:
         """Queue a task that enlarges a disk, but not its file system. Raises VmInvalidError."""
-        vm, disk = self._find(request)
+        vm, disk = self._find_disk(request)
         if (request.size_bytes is None) == (request.grow_bytes is None):
             raise VmInvalidError(
                 f"cannot resize the disk {disk.name} of {vm.name}",
@@ -236,9 +238,9 @@ class Disks:
         return await self._enqueue(arguments, vm, caller)
 
     async def _resize(self, context: TaskContext, arguments: ResizeDiskTask) -> None:
-        guest = await self._layers.guest(arguments.id)
-        vm = self._inventory.machine(arguments.id)
-        disk = _by_id(vm, arguments.disk)
+        guest = await self._overlays.reconciled_guest(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
+        disk = _disk_by_id(vm, arguments.disk)
         size = _new_size(vm, disk, arguments)
         driver = driver_for(self._pools, disk.pool)
         # An interrupted resize leaves the volume larger than its record.
@@ -255,7 +257,7 @@ class Disks:
                 try:
                     await driver.resize(disk.file, size, guest)
                 except VmUnresponsiveError:
-                    if (guest := await self._layers.guest(vm.id)) is not None:
+                    if (guest := await self._overlays.reconciled_guest(vm.id)) is not None:
                         raise
             if guest is None:
                 await driver.resize(disk.file, size)
@@ -265,18 +267,18 @@ class Disks:
 
     async def remove(self, request: RemoveDisk, caller: str) -> Task:
         """Queue a task that trashes a disk or ejects an ISO. Raises VmConflictError."""
-        vm, disk = self._find(request)
+        vm, disk = self._find_disk(request)
         _check_removable(vm, disk)
         return await self._enqueue(RemoveDiskTask(id=vm.id, disk=disk.id), vm, caller)
 
     async def _remove(self, context: TaskContext, arguments: RemoveDiskTask) -> None:
-        guest = await self._layers.guest(arguments.id)
-        vm = self._inventory.machine(arguments.id)
-        disk = _by_id(vm, arguments.disk)
+        guest = await self._overlays.reconciled_guest(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
+        disk = _disk_by_id(vm, arguments.disk)
         _check_removable(vm, disk)
         writable = disk in writable_disks(vm)
         if writable:
-            await self._trash.available([disk.pool])
+            await self._trash.require_pools([disk.pool])
         if guest is not None:
             if writable:
                 await context.record_undo(UndoUnplug(id=vm.id, disk=disk.id))
@@ -287,7 +289,9 @@ class Disks:
             if writable:
                 overlay = await trash.read_overlay(self._pools.get(disk.pool), disk.file)
                 if overlay is not None and (overlay.written or overlay.backing_overlay):
-                    entry = displaced_disk(vm, disk, new_id(), self._trash.mark("disk-remove"))
+                    entry = displaced_disk(
+                        vm, disk, new_id(), self._trash.new_marker("disk-remove")
+                    )
                 else:
                     await self._restores.clean_up_later(vm, [(disk.pool, disk.file)])
 
@@ -295,23 +299,23 @@ class Disks:
                 rest = tuple(one for one in now.disks if one.id != disk.id)
                 return with_snapshot(now.model_copy(update={"disks": rest}), entry)
 
-            made = entries_of_vm(change(vm))[-1:] if entry else []
-            await self._commit(context, vm, disk, change, trash=[one.summary() for one in made])
-            for one in made:
-                announce(one)
+            trashed = entries_of_vm(change(vm))[-1:] if entry else []
+            await self._commit(context, vm, disk, change, trash=[one.summary() for one in trashed])
+            for one in trashed:
+                log_trashed(one)
 
     async def _undo_unplug(self, undo: UndoUnplug) -> None:
-        vm = self._inventory.machines.get(undo.id)
+        vm = self._inventory.vms.get(undo.id)
         disk = next((one for one in vm.disks if one.id == undo.disk), None) if vm else None
         if vm is None or disk is None:
             return
-        if (guest := await self._layers.guest(vm.id)) is not None:
+        if (guest := await self._overlays.reconciled_guest(vm.id)) is not None:
             await hot_plug.plug(self._hypervisor, guest, vm, disk)
 
     # --- Shared steps ----------------------------------------------------------------------------
 
-    def _find(self, request: ResizeDisk | RemoveDisk) -> tuple[Vm, Disk]:
-        vm = self._inventory.machine(request.vm)
+    def _find_disk(self, request: ResizeDisk | RemoveDisk) -> tuple[Vm, Disk]:
+        vm = self._inventory.find_vm(request.vm)
         disk = find(
             request.disk,
             {disk.id: disk for disk in vm.disks},
@@ -357,11 +361,11 @@ def _new_size(vm: Vm, disk: Disk, arguments: ResizeDiskTask) -> int:
             f"cannot resize {disk.name} of {vm.name}", why="an ISO has a fixed size"
         )
     requested = arguments.size or disk.size_bytes + arguments.grow_bytes
-    size = volumes.rounded(requested, f"resize the disk {disk.name}")
+    size = volumes.round_disk_size(requested, f"resize the disk {disk.name}")
     volumes.check_growth(disk.size_bytes, size)
     if size == disk.size_bytes:
         raise VmInvalidError(
-            f"disk {disk.name} of {vm.name} is already {readable(size)}",
+            f"disk {disk.name} of {vm.name} is already {format_size(size)}",
             remedy="specify a larger size",
         )
     return size
@@ -379,7 +383,7 @@ def _check_removable(vm: Vm, disk: Disk) -> None:
         check_unprotected(vm, action)
 
 
-def _by_id(vm: Vm, disk_id: str) -> Disk:
+def _disk_by_id(vm: Vm, disk_id: str) -> Disk:
     for disk in vm.disks:
         if disk.id == disk_id:
             return disk

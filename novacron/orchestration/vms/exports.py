@@ -12,11 +12,11 @@ from collections.abc import AsyncIterator
 import trio
 
 from novacron.orchestration.containment import contained
-from novacron.orchestration.tasks.queue import ENDED, Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments, UndoStep, check_done
 from novacron.orchestration.vms.capture import Capture, capture
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.overlays import Overlays
+from novacron.tasks.queue import ENDED, Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, UndoStep, check_done
 from novacron.vm import archive
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmConflictError, VmError
@@ -61,11 +61,13 @@ class _Client:
 
 
 class Exports:
-    def __init__(self, inventory: Inventory, pools: Pools, tasks: Tasks, layers: Layers) -> None:
+    def __init__(
+        self, inventory: Inventory, pools: Pools, tasks: Tasks, overlays: Overlays
+    ) -> None:
         self._inventory = inventory
         self._pools = pools
         self._tasks = tasks
-        self._layers = layers
+        self._overlays = overlays
         self._clients: dict[str, _Client] = {}
         """By the name of the temporary snapshot."""
         self._being_read: set[str] = set()
@@ -78,13 +80,13 @@ class Exports:
 
     async def send(self, reference: str, caller: str) -> AsyncIterator[bytes]:
         """Stream an archive of the VM's current state. Raises VmError, possibly midway."""
-        vm = self._inventory.machine(reference)
+        vm = self._inventory.find_vm(reference)
         name = f"export-{new_id()[:8]}"
         client = self._clients[name] = _Client()
         try:
             prepare = CreateExportSnapshot(id=vm.id, snapshot=name)
             task = await self._tasks.enqueue(prepare, vm.name, caller=caller, holds=[vm.id])
-            check_done(await self._tasks.ended(task.id))
+            check_done(await self._tasks.wait_ended(task.id))
             export = Export(id=vm.id, snapshot=name)
             task = await self._tasks.enqueue(export, vm.name, caller=caller)
             while chunk := await self._next_chunk(client, task):
@@ -95,15 +97,15 @@ class Exports:
             if name not in self._being_read:
                 with trio.CancelScope(shield=True), contained("clean up after an export", vm.name):
                     await self._release(vm.id, name)
-        check_done(await self._tasks.ended(task.id))
+        check_done(await self._tasks.wait_ended(task.id))
 
     async def sweep(self) -> None:
         """Periodically delete temporary snapshots left by exports on a node that stopped."""
         while True:
-            for vm in list(self._inventory.machines.values()):
+            for vm in list(self._inventory.vms.values()):
                 for name in (one.name for one in vm.snapshots if one.temporary):
                     unused = name not in self._clients and name not in self._being_read
-                    if unused and not self._pools.absent({vm.pool}):
+                    if unused and not self._pools.absence_error({vm.pool}):
                         with contained("clean up after an export", vm.name):
                             await self._release(vm.id, name)
             await trio.sleep(SWEEP_INTERVAL_SECONDS)
@@ -114,17 +116,17 @@ class Exports:
             with trio.move_on_after(POLL_INTERVAL_SECONDS), contextlib.suppress(trio.EndOfChannel):
                 return await client.chunks.receive()
             if client.sender.statistics().open_send_channels == 0:
-                await self._tasks.ended(task.id)
+                await self._tasks.wait_ended(task.id)
             if (await self._tasks.watch(task.id))["state"] in ENDED:
                 return b""
 
     async def _create_snapshot(self, task: TaskContext, arguments: CreateExportSnapshot) -> None:
         client = self._clients.get(arguments.snapshot)
         if client is None:
-            raise _disconnected(task)
-        guest = await self._layers.guest(arguments.id)
-        vm = self._inventory.machine(arguments.id)
-        client.capture = await capture(task, self._pools, self._layers, vm, guest)
+            raise _disconnected_error(task)
+        guest = await self._overlays.reconciled_guest(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
+        client.capture = await capture(task, self._pools, self._overlays, vm, guest)
         # It never becomes `current`, so no other snapshot gets it as its parent.
         snapshot = Snapshot(
             name=arguments.snapshot,
@@ -144,7 +146,7 @@ class Exports:
         await task.record_undo(ReleaseSnapshot(id=arguments.id, name=name))
         client = self._clients.get(name)
         if client is None or client.capture is None:
-            raise _disconnected(task)
+            raise _disconnected_error(task)
         self._being_read.add(name)
         try:
             with client.sender:
@@ -157,7 +159,7 @@ class Exports:
                     progress=lambda done, total: task.progress("sending", done, total, "bytes"),
                 )
         except trio.BrokenResourceError:
-            raise _disconnected(task) from None
+            raise _disconnected_error(task) from None
         finally:
             self._being_read.discard(name)
         await self._release(arguments.id, name)
@@ -165,7 +167,7 @@ class Exports:
 
     async def _release(self, id: str, name: str) -> None:
         """Queue the deletion of a temporary snapshot that exists, or that a task may yet create."""
-        vm = self._inventory.machines.get(id)
+        vm = self._inventory.vms.get(id)
         queued = {
             task.kind for task in self._tasks.active(id) if task.arguments.get("snapshot") == name
         }
@@ -176,7 +178,7 @@ class Exports:
             await self._tasks.enqueue(arguments, vm.name, holds=[id], resumes=True)
 
     async def _delete_snapshot(self, task: TaskContext, arguments: DeleteExportSnapshot) -> None:
-        vm = self._inventory.machines.get(arguments.id)
+        vm = self._inventory.vms.get(arguments.id)
         if vm is not None:
             discarded = [
                 (disk.pool, snapshot.disks[disk.id])
@@ -184,8 +186,10 @@ class Exports:
                 if snapshot.name == arguments.snapshot
                 for disk in writable_disks(snapshot.hardware or vm)
             ]
-            await self._inventory.modify(vm.id, lambda now: _without(now, arguments.snapshot))
-            await self._layers.tidy(vm.id, discarded, task)
+            await self._inventory.modify(
+                vm.id, lambda now: _without_snapshot(now, arguments.snapshot)
+            )
+            await self._overlays.consolidate(vm.id, discarded, task)
         await task.commit()
 
 
@@ -199,7 +203,7 @@ def check_not_exporting(vm: Vm, what: str) -> None:
         )
 
 
-def _without(vm: Vm, name: str) -> Vm:
+def _without_snapshot(vm: Vm, name: str) -> Vm:
     """Return *vm* without the snapshot *name*, reparenting children (earlier releases had some)."""
     parents = {one.id: one.parent for one in vm.snapshots if one.name == name}
     rest = tuple(
@@ -211,7 +215,7 @@ def _without(vm: Vm, name: str) -> Vm:
     return vm.model_copy(update={"snapshots": rest, "current": current})
 
 
-def _disconnected(task: TaskContext) -> VmError:
+def _disconnected_error(task: TaskContext) -> VmError:
     return VmError(
         f"the export of {task.task.subject} was interrupted",
         why="the client disconnected",

@@ -29,12 +29,12 @@ class GuestAccess:
 
     async def execute(self, request: Execute) -> JsonObject:
         """Run a program in the guest and return its exit code and complete output."""
-        vm, guest = self._running(request.vm)
+        vm, guest = self._running_guest(request.vm)
         if guest.state == "paused":
             raise VmConflictError(
                 f"{vm.name} is paused", why=guest.why, remedy=f"novacron vm resume {vm.name}"
             )
-        ended = await guest.agent.run(request.command, _standard_input(request), request.timeout)
+        ended = await guest.agent.run(request.command, _decode_stdin(request), request.timeout)
         as_text = request.encoding == "text"
         outputs = {"stdout": ended.stdout, "stderr": ended.stderr}
         return {
@@ -46,12 +46,12 @@ class GuestAccess:
             },
         }
 
-    async def log(self, wanted: ReadLog) -> JsonObject:
+    async def log(self, request: ReadLog) -> JsonObject:
         """Return the tail of the VM's serial console log."""
-        machine = self._inventory.machine(wanted.vm)
-        directory = self._hypervisor.directory(machine.id)
+        vm = self._inventory.find_vm(request.vm)
+        directory = self._hypervisor.directory(vm.id)
         try:
-            shown = await trio.to_thread.run_sync(console_log.tail, directory, wanted.bytes)
+            shown = await trio.to_thread.run_sync(console_log.tail, directory, request.bytes)
         except OSError as exc:
             why = exc.strerror or ""
             raise VmUnavailableError("cannot read the console log", why=why) from exc
@@ -59,30 +59,30 @@ class GuestAccess:
 
     async def console(self, reference: str) -> trio.SocketStream:
         """Connect to the VM's serial console. QEMU accepts one client at a time."""
-        _, guest = self._running(reference)
+        _, guest = self._running_guest(reference)
         return await connect(guest.directory / CONSOLE)
 
     async def screen(self, reference: str) -> trio.SocketStream:
         """Connect to the VM's VNC display."""
-        machine, guest = self._running(reference)
-        if machine.display != "vnc":
+        vm, guest = self._running_guest(reference)
+        if vm.display != "vnc":
             raise VmConflictError(
-                f"{machine.name} has no VNC display",
-                remedy=f"run `novacron vm edit {machine.name} --display vnc`, then restart the VM",
+                f"{vm.name} has no VNC display",
+                remedy=f"run `novacron vm edit {vm.name} --display vnc`, then restart the VM",
             )
         return await connect(guest.directory / SCREEN)
 
     async def port(self, reference: str, port: int) -> trio.abc.HalfCloseableStream:
         """Connect to a TCP port of the guest."""
-        _, guest = self._running(reference)
-        return await guest.port(port)
+        _, guest = self._running_guest(reference)
+        return await guest.connect_port(port)
 
-    def _running(self, reference: str) -> tuple[Vm, Guest]:
-        vm = self._inventory.machine(reference)
+    def _running_guest(self, reference: str) -> tuple[Vm, Guest]:
+        vm = self._inventory.find_vm(reference)
         return vm, self._power.guest_of(vm)
 
 
-def _standard_input(request: Execute) -> bytes | None:
+def _decode_stdin(request: Execute) -> bytes | None:
     if request.input is None:
         return None
     try:

@@ -19,9 +19,9 @@ from novacron.data_directory import DataDirectory
 from novacron.database.host_records import HostRecords, Remove
 from novacron.errors import DatabaseError
 from novacron.orchestration.containment import contained
-from novacron.orchestration.stored_records import load_records
 from novacron.orchestration.vms.power import PRESS_INTERVAL_SECONDS
 from novacron.record import Record
+from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import processes
@@ -55,13 +55,13 @@ async def shut_down_guests(
 ) -> None:
     """Shut down every VM of the stopped node in *data*, calling *report* as each one exits."""
     hypervisor = Hypervisor(vm_settings, data, Pools(vm_settings, data), lambda guest: None)
-    machines = await _read_records(data)
+    vms = await _read_records(data)
     guests = {
-        id: hypervisor.adopt(machines.get(id) or _unrecorded(id), process)
-        for id, process in (await hypervisor.find()).items()
+        id: hypervisor.adopt(vms.get(id) or _placeholder_vm(id), process)
+        for id, process in (await hypervisor.find_all()).items()
         if await hypervisor.is_ours(process)
     }
-    first = dependents(machines.values())
+    first = dependents(vms.values())
     done = {id: trio.Event() for id in guests}
     timeout_seconds = settings.shutdown_timeout
 
@@ -72,7 +72,7 @@ async def shut_down_guests(
                 await done[id].wait()
         why = "the guest could not be asked to shut down"
         with contained("shut down a guest", guest.name):
-            why = await _ask(guest, machines.get(guest.id), timeout_seconds)
+            why = await _request_shutdown(guest, vms.get(guest.id), timeout_seconds)
         if why:
             await _power_off(guest)
         elif not await _ended_cleanly(guest, hypervisor):
@@ -86,20 +86,20 @@ async def shut_down_guests(
 
     async with trio.open_nursery() as nursery:
         for guest in guests.values():
-            nursery.start_soon(guest.attend)
+            nursery.start_soon(guest.supervise)
             nursery.start_soon(shut_down, guest)
         for event in done.values():
             await event.wait()
         nursery.cancel_scope.cancel()
 
 
-def dependents(machines: Collection[Vm]) -> dict[str, set[str]]:
+def dependents(vms: Collection[Vm]) -> dict[str, set[str]]:
     """Map each VM id to the VMs that transitively start ``after`` it, excluding cycles."""
-    by_name = {machine.name: machine for machine in machines}
+    by_name = {vm.name: vm for vm in vms}
     needs: dict[str, set[str]] = {}
-    for machine in machines:
-        found = needs[machine.id] = set()
-        names = list(machine.after)
+    for vm in vms:
+        found = needs[vm.id] = set()
+        names = list(vm.after)
         while names:
             other = by_name.get(names.pop())
             if other is not None and other.id not in found:
@@ -111,11 +111,11 @@ def dependents(machines: Collection[Vm]) -> dict[str, set[str]]:
 async def _read_records(data: DataDirectory) -> Mapping[str, Vm]:
     """Load the VM records by id. A database error loses only the shutdown order."""
     records = HostRecords(data.root / "vm" / "state.db", data)
-    machines: list[Vm] = []
+    vms: list[Vm] = []
     try:
         for notice in await records.open():
             log.warning(notice)
-        machines, unreadable = await load_records(records, "machine", Vm, "VM")
+        vms, unreadable = await load_records(records, "machine", Vm, "VM")
         for record in unreadable:
             log.warning(record.notice)
         # The node's next start counts as a boot even with the same kernel, as in a soft reboot.
@@ -124,24 +124,24 @@ async def _read_records(data: DataDirectory) -> Mapping[str, Vm]:
         log.warning("cannot access the VM records; guests may shut down in any order: %s", exc)
     finally:
         await records.close()
-    return {machine.id: machine for machine in machines}
+    return {vm.id: vm for vm in vms}
 
 
-def _unrecorded(id: str) -> Vm:
+def _placeholder_vm(id: str) -> Vm:
     return Vm(id=id, name=id, memory_bytes=0)
 
 
-async def _ask(guest: Guest, machine: Vm | None, timeout_seconds: float) -> str:
+async def _request_shutdown(guest: Guest, vm: Vm | None, timeout_seconds: float) -> str:
     """Press the power button until QEMU exits; return why it did not, or an empty string."""
-    if machine is not None and machine.move is not None and machine.move.state != "arrived":
-        return f"the VM is being migrated and may be running on {machine.move.node_name}"
+    if vm is not None and vm.move is not None and vm.move.state != "arrived":
+        return f"the VM is being migrated and may be running on {vm.move.node_name}"
     with trio.move_on_after(timeout_seconds):
         while not guest.ended.is_set():
             if processes.is_frozen(guest.process.pid):
                 return "QEMU is frozen by fencing, because another node may have taken over the VM"
             with contextlib.suppress(VmError):
-                await guest.reached(PRESS_INTERVAL_SECONDS)
-                if why := await _press_power_button(guest, may_resume=machine is not None):
+                await guest.wait_connected(PRESS_INTERVAL_SECONDS)
+                if why := await _press_power_button(guest, may_resume=vm is not None):
                     return why
             with trio.move_on_after(PRESS_INTERVAL_SECONDS):
                 await guest.ended.wait()
@@ -155,7 +155,7 @@ async def _ended_cleanly(guest: Guest, hypervisor: Hypervisor) -> bool:
         return not guest.panicked
     # QEMU may exit before its last event is read.
     with trio.move_on_after(EXIT_SECONDS), contextlib.suppress(VmError):
-        return await hypervisor.how_it_ended(guest.id) == "exit 0"
+        return await hypervisor.exit_status(guest.id) == "exit 0"
     return False
 
 
@@ -170,7 +170,7 @@ async def _press_power_button(guest: Guest, *, may_resume: bool) -> str:
         # A migration or snapshot interrupted by the node's stop blocks the guest from resuming.
         await guest.execute("migrate_cancel")
         await guest.resume()
-    await guest.ask_to_shut_down()
+    await guest.request_shutdown()
     return ""
 
 
@@ -179,7 +179,7 @@ async def _power_off(guest: Guest) -> None:
     if not processes.is_frozen(guest.process.pid):
         with trio.move_on_after(EXIT_SECONDS):
             with contextlib.suppress(VmError):
-                await guest.reached(EXIT_SECONDS)
+                await guest.wait_connected(EXIT_SECONDS)
                 await guest.execute("quit")
             await guest.ended.wait()
     await guest.kill()

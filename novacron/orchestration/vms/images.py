@@ -13,21 +13,21 @@ import trio
 
 from novacron.component import JsonObject
 from novacron.orchestration.requests import ImportImage, ListImages
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments, UndoStep
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.spec import Image, Stored, new_id
-from novacron.vm.storage import images
-from novacron.vm.storage.download import download, parse
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.formats import Kind
-from novacron.vm.storage.incoming import Received, receive
+from novacron.vm.storage.images import store
+from novacron.vm.storage.images.download import download, parse
+from novacron.vm.storage.images.formats import Kind
+from novacron.vm.storage.images.incoming import Received, receive
 from novacron.vm.storage.pools import Pools
 
-ATTEMPTS = 3
+MAX_DOWNLOAD_ATTEMPTS = 3
 
 
 class _NewImage(TaskArguments):
@@ -92,7 +92,7 @@ class ImageNames(Protocol):
     def check(self, name: str, pool: str) -> None:
         """Raise VmConflictError if no image imported into *pool* may have this name."""
 
-    async def imported_already(self, image: Image) -> Image | None:
+    async def find_duplicate(self, image: Image) -> Image | None:
         """Return the identical image that another node imported into the same shared pool."""
 
     def claimed(self, image: Image, *, exact: bool) -> AbstractAsyncContextManager[Image]:
@@ -125,12 +125,12 @@ class Images:
         tasks.register(FetchTask, self._fetch)
         tasks.register_undo(RemoveImage, self._remove, safe_later=True)
 
-    def list(self, wanted: ListImages) -> Sequence[JsonObject]:
+    def list(self, request: ListImages) -> Sequence[JsonObject]:
         """List the matching images, sorted by name."""
         return [
             self._view(image)
             for image in sorted(self._inventory.images.values(), key=lambda one: one.name.lower())
-            if wanted.kind in (None, image.kind) and wanted.sha256 in (None, image.sha256)
+            if request.kind in (None, image.kind) and request.sha256 in (None, image.sha256)
         ]
 
     def view(self, reference: str) -> JsonObject:
@@ -144,22 +144,22 @@ class Images:
         image = self._inventory.image(reference)
         pool = self._pools.get(image.pool)
         async with self._pools.changing(pool):
-            _refuse_deletion(image, await self.users(image) or await self.backing_users(image))
+            _check_unused(image, await self.users(image) or await self.backing_users(image))
             # Record first: a leftover file only wastes space; a record without a file breaks VMs.
             await self.release(image)
-            await images.remove(pool, image.id)
+            await store.remove(pool, image.id)
         return {"deleted": image.id}
 
     async def release(self, image: Image) -> None:
         """Delete the record of *image*, if any, but not its file. Raises ImageInUseError."""
-        _refuse_deletion(image, await self.users(image))
+        _check_unused(image, await self.users(image))
         if image.id not in self._inventory.images:
             return
         with trio.CancelScope(shield=True):
             await self._inventory.drop_image(image.id)
             if users := self._recorded_users(image):  # A user appeared meanwhile.
                 await self._inventory.save_image(image)
-                _refuse_deletion(image, users)
+                _check_unused(image, users)
 
     async def users(self, image: Image) -> Sequence[str]:
         """Return the VMs, tasks, replicas and trash entries on this node that use *image*."""
@@ -174,7 +174,7 @@ class Images:
         """Return the VMs on any node that use *image* as a backing file in a shared pool."""
         if not self._pools.get(image.pool).shared:
             return []
-        ids = await driver_for(self._pools, image.pool).image_users(images.image_file(image))
+        ids = await driver_for(self._pools, image.pool).image_users(store.image_file(image))
         return [f"VM {id} on another node" for id in ids]
 
     def _recorded_users(self, image: Image) -> Sequence[str]:
@@ -194,7 +194,7 @@ class Images:
         """Return the running VMs whose QEMU was started with *image*."""
         users = []
         for id in tuple(self._power.guests):
-            if vm := self._inventory.machines.get(id):
+            if vm := self._inventory.vms.get(id):
                 running = await self._hypervisor.hardware(vm)
                 if image.id in (running.kernel, running.initrd, *(d.image for d in running.disks)):
                     users.append(f"{vm.name} (until it stops)")
@@ -213,7 +213,7 @@ class Images:
     ) -> Task:
         """Receive an uploaded image and queue the task that imports it. Raises VmError."""
         if sha256:
-            sha256 = images.read_sha256(sha256)
+            sha256 = store.read_sha256(sha256)
         if name:
             self._names.check(name, pool or "local")
         target = self._pools.get(pool or "local")
@@ -227,26 +227,26 @@ class Images:
                 "received": received._asdict(),
             }
         )
-        subject = name or images.name_of(received.source)
+        subject = name or store.name_from_source(received.source)
         return await self._tasks.enqueue(arguments, subject, caller=caller)
 
     async def fetch(self, request: ImportImage, caller: str) -> Task:
         """Queue a task that downloads an image from a web server."""
         address = parse(request.url)
         await self._pools.require_present([self._pools.get(request.pool).name])
-        name = request.name or images.name_of(request.url)
+        name = request.name or store.name_from_source(request.url)
         self._names.check(name, request.pool)
         arguments = FetchTask(
             id=new_id(),
             name=name,
             kind=request.kind,
-            sha256=images.read_sha256(request.sha256) if request.sha256 else "",
+            sha256=store.read_sha256(request.sha256) if request.sha256 else "",
             url=address.shown,
             pool=request.pool,
             needs_credentials=address.has_credentials,
         )
         task = await self._tasks.enqueue(
-            arguments, name, caller=caller, attempts=ATTEMPTS, resumes=True
+            arguments, name, caller=caller, attempts=MAX_DOWNLOAD_ATTEMPTS, resumes=True
         )
         unfinished = {one.id for one in self._tasks.unfinished()}
         self._secret_urls = {id: url for id, url in self._secret_urls.items() if id in unfinished}
@@ -270,7 +270,7 @@ class Images:
     # --- Tasks -----------------------------------------------------------------------------------
 
     async def _import(self, context: TaskContext, task: ImportTask) -> None:
-        await self._accept(context, task, Received(**task.received.model_dump()))
+        await self._verify_and_store(context, task, Received(**task.received.model_dump()))
 
     async def _fetch(self, context: TaskContext, task: FetchTask) -> None:
         if task.needs_credentials and context.task.id not in self._secret_urls:
@@ -287,13 +287,15 @@ class Images:
             progress=lambda done, total: context.progress("downloading", done, total, "bytes"),
         )
         self._secret_urls.pop(context.task.id, None)
-        await self._accept(context, task, received)
+        await self._verify_and_store(context, task, received)
 
-    async def _accept(self, context: TaskContext, task: _NewImage, received: Received) -> None:
+    async def _verify_and_store(
+        self, context: TaskContext, task: _NewImage, received: Received
+    ) -> None:
         context.progress("verifying the image")
         async with self._pools.changing(self._pools.get(received.pool)):
             await context.record_undo(RemoveImage(id=task.id, pool=received.pool))
-            image = await images.accept(
+            image = await store.accept(
                 self._pools,
                 received,
                 name=task.name,
@@ -301,25 +303,25 @@ class Images:
                 sha256=task.sha256,
                 id=task.id,
             )
-        if known := await self._names.imported_already(image):
+        if known := await self._names.find_duplicate(image):
             await self._remove(RemoveImage(id=task.id, pool=received.pool))
             await context.commit(result=_result(known))
             return
         async with self._names.claimed(image, exact=bool(task.name)) as image:
-            await context.commit(self._inventory.image_changes(image), result=_result(image))
-            self._inventory.image_kept(image)
+            await context.commit(self._inventory.image_to_record(image), result=_result(image))
+            self._inventory.cache_image(image)
 
     async def _remove(self, step: RemoveImage) -> None:
         """Delete the file of a failed import. Only a successful task stores an image record."""
         pool = self._pools.get(step.pool)
         async with self._pools.changing(pool):
-            await images.remove(pool, step.id)
+            await store.remove(pool, step.id)
 
 
 def _result(image: Image) -> JsonObject:
     return {"id": image.id, "name": image.name, "sha256": image.sha256}
 
 
-def _refuse_deletion(image: Image, users: Sequence[str]) -> None:
+def _check_unused(image: Image, users: Sequence[str]) -> None:
     if users:
         raise ImageInUseError.of(image.name, users)

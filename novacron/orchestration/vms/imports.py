@@ -6,21 +6,21 @@ from collections.abc import AsyncIterable
 from contextlib import AsyncExitStack
 from functools import partial
 
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments, UndoStep
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.blueprint import new_mac
 from novacron.orchestration.vms.images import ImageNames
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.views import summary
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm import archive
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.devices.registry import with_image
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Image, Vm, new_id
-from novacron.vm.storage import images
-from novacron.vm.storage.incoming import receive
+from novacron.vm.storage.images import store
+from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.pools import LOCAL, Pool, Pools
 
 
@@ -85,7 +85,7 @@ class Imports:
             received,
             pool,
             arguments.id,
-            partial(self._adapt, arguments.name),
+            partial(self._assign_identity, arguments.name),
             lambda done, total: task.progress("unpacking", done, total, "bytes"),
         )
         # Unpacking is slow: the name may have been taken meanwhile.
@@ -93,13 +93,13 @@ class Imports:
         new_images = []
         duplicates = {}
         for image in unpacked_images:
-            if (known := self._same_content(image, pool)) is not None:
+            if (known := self._find_identical_image(image, pool)) is not None:
                 vm = with_image(vm, image.id, known)
                 duplicates[image.id] = known
             else:
                 new_images.append(image)
         for id in duplicates:
-            await images.remove(pool, id)
+            await store.remove(pool, id)
         async with self._admission.names.reserving(vm.name, vm.id), AsyncExitStack() as claims:
             named = [
                 await claims.enter_async_context(self._names.claimed(image, exact=False))
@@ -114,17 +114,17 @@ class Imports:
                         remedy="run the import again",
                     )
             await task.commit(
-                *map(self._inventory.image_changes, named),
+                *map(self._inventory.image_to_record, named),
                 self._inventory.to_record(vm),
                 result={"vm": summary(vm, self._power, "", "")},
             )
             for image in named:
-                self._inventory.image_kept(image)
+                self._inventory.cache_image(image)
             self._inventory.cache(vm)
 
-    async def _adapt(self, name: str, vm: Vm) -> Vm:
+    async def _assign_identity(self, name: str, vm: Vm) -> Vm:
         """Give an imported VM its name, unique MACs and, if it is a copy, a new instance id."""
-        others = self._inventory.machines.values()
+        others = self._inventory.vms.values()
         original_is_here = any(instance_id(other) == vm.instance_id for other in others)
         replaces = name.lower() in ("", vm.name.lower()) and not original_is_here
         taken = {nic.mac.lower() for other in others for nic in other.nics}
@@ -139,7 +139,7 @@ class Imports:
         await self._admission.admit(vm, Purpose.IMPORT)
         return vm
 
-    def _same_content(self, image: Image, pool: Pool) -> Image | None:
+    def _find_identical_image(self, image: Image, pool: Pool) -> Image | None:
         """Return an existing image with the same content. A VM in a shared pool needs it there."""
         for known in self._inventory.images.values():
             reachable = known.pool == pool.name or not pool.shared
@@ -149,5 +149,5 @@ class Imports:
 
     async def _remove(self, step: RemoveImport) -> None:
         # The id is unique to the task, and has a record only if the task succeeded.
-        if step.id not in self._inventory.machines:
+        if step.id not in self._inventory.vms:
             await archive.remove_unpacked(self._pools, self._pools.get(step.pool), step.id)

@@ -11,9 +11,9 @@ import trio
 
 from novacron.database.host_records import Change, HostRecords, Put, Remove
 from novacron.database.store import DatabaseConflictError
-from novacron.orchestration.references import find, matching_ids
-from novacron.orchestration.stored_records import UnreadableRecord, load_records
 from novacron.orchestration.vms.relations import with_current_names, without_dependency
+from novacron.tasks.references import find, matching_ids
+from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.versions import SPEC_VERSION, check_receiver
@@ -41,7 +41,7 @@ class Inventory:
     def __init__(self, records: HostRecords, on_change: Callable[[str, str, str], None]) -> None:
         self._records = records
         self._on_change = on_change
-        self._machines: dict[str, Vm] = {}
+        self._vms: dict[str, Vm] = {}
         self._by_name: dict[str, list[Vm]] = {}
         """By lower-case name. A migration or a fail-over may introduce a duplicate."""
         self.related: dict[str, Vm] = {}
@@ -67,7 +67,7 @@ class Inventory:
         if any(vm.spec_version > SPEC_VERSION for vm in vms):
             await self._load_newer()
         # Earlier releases stored only names. The ids are saved with each VM's next change.
-        for vm in self._outdated(self._names()):
+        for vm in self._with_stale_names(self._names()):
             self._replace(vm.id, vm)
 
     async def _load_newer(self) -> None:
@@ -75,7 +75,7 @@ class Inventory:
         unreadable = {record.body for record in self.unreadable}
         for body in set(await self._records.load("machine")) - unreadable:
             stored = json.loads(body)
-            vm = self._machines[stored["id"]]
+            vm = self._vms[stored["id"]]
             if vm.spec_version > SPEC_VERSION:
                 self._newer[vm.id] = stored
                 log.error(
@@ -86,34 +86,34 @@ class Inventory:
     # --- VMs -------------------------------------------------------------------------------------
 
     @property
-    def machines(self) -> Mapping[str, Vm]:
-        return self._machines
+    def vms(self) -> Mapping[str, Vm]:
+        return self._vms
 
-    def machine(self, reference: str) -> Vm:
+    def find_vm(self, reference: str) -> Vm:
         """Look up a VM by name, id or id prefix. Raises VmNotFoundError, VmInvalidError."""
         if len(found := self.matching(reference)) == 1:
             return found[0]
-        return find(reference, self._machines, lambda one: one.name, "VM", "novacron vm list")
+        return find(reference, self._vms, lambda one: one.name, "VM", "novacron vm list")
 
-    def named(self, name: str) -> list[Vm]:
+    def with_name(self, name: str) -> list[Vm]:
         return self._by_name.get(name.lower(), [])
 
     def matching(self, reference: str) -> list[Vm]:
         """Return the VMs that match *reference* by id, else by name, else by id prefix."""
-        if reference not in self._machines and (named := self.named(reference)):
+        if reference not in self._vms and (named := self.with_name(reference)):
             return named
-        return [self._machines[id] for id in matching_ids(reference, self._machines)]
+        return [self._vms[id] for id in matching_ids(reference, self._vms)]
 
-    def check_name(self, name: str, but: str = "") -> None:
+    def check_name(self, name: str, except_id: str = "") -> None:
         """Raise VmConflictError if a VM other than *except_id* has this name."""
         for record in self.unreadable:
             if record.subject == "VM" and record.name.lower() == name.lower():
                 raise VmConflictError(f"the name {name} is taken", why=record.notice)
-        for machine in self.named(name):
-            if machine.id != but:
+        for vm in self.with_name(name):
+            if vm.id != except_id:
                 raise VmConflictError(
-                    f"VM {machine.name} already exists",
-                    remedy=f"choose another name; `novacron vm show {machine.name}` shows the existing VM",
+                    f"VM {vm.name} already exists",
+                    remedy=f"choose another name; `novacron vm show {vm.name}` shows the existing VM",
                 )
 
     def to_record(self, vm: Vm) -> Put:
@@ -121,9 +121,9 @@ class Inventory:
 
         Raises VmUnavailableError: saving would drop fields that a later release stored.
         """
-        stored, known = self._newer.get(vm.id), self._machines.get(vm.id)
+        stored, known = self._newer.get(vm.id), self._vms.get(vm.id)
         # Names are unique in the database, so a duplicate is stored without a name.
-        name = None if any(other.id != vm.id for other in self.named(vm.name)) else vm.name
+        name = None if any(other.id != vm.id for other in self.with_name(vm.name)) else vm.name
         status = vm.model_dump(include=_STATUS_OF_ANY_VERSION)
         if stored is not None and known is not None and known.model_copy(update=status) == vm:
             return Put("machine", vm.id, name, json.dumps(stored | status))
@@ -131,23 +131,23 @@ class Inventory:
             check_receiver(vm, SPEC_VERSION, f"cannot change {vm.name}", "this node")
         return Put("machine", vm.id, name, vm.model_dump_json())
 
-    def cache(self, machine: Vm) -> None:
+    def cache(self, vm: Vm) -> None:
         """Put a saved VM into the in-memory cache and notify observers."""
-        self._replace(machine.id, machine)
-        self._on_change("vm", machine.id, machine.name)
+        self._replace(vm.id, vm)
+        self._on_change("vm", vm.id, vm.name)
 
     def _replace(self, id: str, vm: Vm | None) -> None:
-        before = self._machines.get(id)
+        before = self._vms.get(id)
         if before is not None:
             key = before.name.lower()
             if others := [other for other in self._by_name.pop(key) if other.id != id]:
                 self._by_name[key] = others
             self.related.pop(id, None)
         if vm is None:
-            self._machines.pop(id, None)
+            self._vms.pop(id, None)
         else:
-            self._machines[id] = vm
-            self._by_name[vm.name.lower()] = [*self.named(vm.name), vm]
+            self._vms[id] = vm
+            self._by_name[vm.name.lower()] = [*self.with_name(vm.name), vm]
             if _has_references(vm):
                 self.related[id] = vm
         for observer in self.observers:
@@ -175,7 +175,7 @@ class Inventory:
         VmConflictError if its new name is taken.
         """
         async with self._writing:
-            before = self.machine(id)
+            before = self.find_vm(id)
             vm = await self._write(change(before), store or self._records.apply)
         if (vm.disks, vm.snapshots) != (before.disks, before.snapshots):
             for changed in self._volume_subscribers:
@@ -187,14 +187,14 @@ class Inventory:
         self._volume_subscribers.append(changed)
 
     async def _write(self, vm: Vm, store: Store) -> Vm:
-        before = self._machines.get(vm.id)
+        before = self._vms.get(vm.id)
         referrers: list[Vm] = []
         if before is None or before.name.lower() != vm.name.lower():
             self.check_name(vm.name, vm.id)
         if before is not None and before.name != vm.name:
             names = self._names() | {vm.id: vm.name}
             vm = with_current_names(vm, names)
-            referrers = [other for other in self._outdated(names) if other.id != vm.id]
+            referrers = [other for other in self._with_stale_names(names) if other.id != vm.id]
         try:
             await self._write_all([vm, *referrers], store)
         except DatabaseConflictError:
@@ -215,14 +215,14 @@ class Inventory:
         """Delete a VM's record, if it exists."""
         async with self._writing:
             await self._records.apply(Remove("machine", id))
-            self.dropped(id)
+            self.uncache(id)
 
-    def dropped(self, id: str) -> None:
+    def uncache(self, id: str) -> None:
         """Remove a deleted VM from the in-memory cache and notify observers."""
-        machine = self._machines.get(id)
-        if machine is not None:
+        vm = self._vms.get(id)
+        if vm is not None:
             self._replace(id, None)
-            self._on_change("vm", id, machine.name)
+            self._on_change("vm", id, vm.name)
 
     # --- References between VMs ------------------------------------------------------------------
 
@@ -230,13 +230,13 @@ class Inventory:
         """Return *vm* with its references to other VMs resolved to their current names."""
         return with_current_names(vm, self._names() if _has_references(vm) else {})
 
-    async def follow_names(self, remote_names: Mapping[str, str]) -> None:
+    async def refresh_references(self, remote_names: Mapping[str, str]) -> None:
         """Update references to renamed VMs. *remote_names*: other nodes' VM names, by id."""
         self._remote_names = remote_names
         if not self.related:
             return
         async with self._writing:
-            await self._write_all(self._outdated(self._names()), self._records.apply)
+            await self._write_all(self._with_stale_names(self._names()), self._records.apply)
 
     async def forget_dependency(self, deleted_id: str) -> None:
         """Remove a deleted VM from the start dependencies (``after``) of all other VMs."""
@@ -246,10 +246,10 @@ class Inventory:
 
     def _names(self) -> dict[str, str]:
         """Return the names of all known VMs by id; local VMs come first and take precedence."""
-        local = {id: vm.name for id, vm in self._machines.items()}
+        local = {id: vm.name for id, vm in self._vms.items()}
         return local | {id: name for id, name in self._remote_names.items() if id not in local}
 
-    def _outdated(self, names: Mapping[str, str]) -> list[Vm]:
+    def _with_stale_names(self, names: Mapping[str, str]) -> list[Vm]:
         return self._changed_by(lambda vm: with_current_names(vm, names))
 
     def _changed_by(self, change: Callable[[Vm], Vm]) -> list[Vm]:
@@ -276,19 +276,19 @@ class Inventory:
 
     def users(self, image: str) -> list[str]:
         """Return the names of the VMs that use an image as a backing file, ISO, kernel or initrd."""
-        names = [vm.name for vm in self._machines.values() if image in images_of(vm)]
+        names = [vm.name for vm in self._vms.values() if image in images_of(vm)]
         return sorted(names + [record.name for record in self.unreadable if image in record.body])
 
-    def image_changes(self, image: Image) -> Change:
+    def image_to_record(self, image: Image) -> Change:
         return Put("image", image.id, image.name, image.model_dump_json())
 
-    def image_kept(self, image: Image) -> None:
+    def cache_image(self, image: Image) -> None:
         self._images[image.id] = image
         self._on_change("image", image.id, image.name)
 
     async def save_image(self, image: Image) -> None:
-        await self._records.apply(self.image_changes(image))
-        self.image_kept(image)
+        await self._records.apply(self.image_to_record(image))
+        self.cache_image(image)
 
     async def drop_image(self, id: str) -> None:
         """Delete an image's record, if it exists."""
@@ -302,10 +302,10 @@ def _has_references(vm: Vm) -> bool:
     return bool(vm.after or vm.near or vm.away_from)
 
 
-def images_of(machine: Vm) -> set[str | None]:
+def images_of(vm: Vm) -> set[str | None]:
     """Return the ids of the images that *vm* or any of its snapshots uses."""
     found: set[str | None] = set()
-    for one in (machine, *(snapshot.hardware for snapshot in machine.snapshots)):
+    for one in (vm, *(snapshot.hardware for snapshot in vm.snapshots)):
         if one is not None:
             found |= {disk.image for disk in one.disks} | {one.kernel, one.initrd}
     return found

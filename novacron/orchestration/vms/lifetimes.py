@@ -17,10 +17,10 @@ import trio
 from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put
 from novacron.ml.errors import ModelUnavailableError
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.record import Record
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments
 from novacron.vm.spec import Vm
 
 if TYPE_CHECKING:
@@ -29,13 +29,13 @@ if TYPE_CHECKING:
     from novacron.placement.core import Fleet
     from novacron.placement.lifetimes import Curves
 
-KEPT_LIVES: Final = 10_000
+MAX_LIFETIME_RECORDS: Final = 10_000
 """Each deleted VM takes the slot that its id hashes to, so old records are gradually replaced."""
 SERIES_SECONDS: Final = 300.0
 """VMs form a series if their names differ only in digits and they are created within this time."""
 
 
-class Life(Record):
+class VmLifetime(Record):
     """The attributes of a VM from which its lifetime is predicted."""
 
     name: str
@@ -45,28 +45,28 @@ class Life(Record):
     deleted_at: float | None = None
 
 
-def life_of(machine: Vm) -> Life:
-    return Life(machine.name, machine.cpus, machine.memory_bytes, machine.created_at)
+def lifetime_of(vm: Vm) -> VmLifetime:
+    return VmLifetime(vm.name, vm.cpus, vm.memory_bytes, vm.created_at)
 
 
-def ending(machine: Vm) -> Put:
+def lifetime_record(vm: Vm) -> Put:
     """Return the database change that records the lifetime of a VM being deleted now."""
-    life = life_of(machine)._replace(deleted_at=time.time())
-    slot = zlib.crc32(machine.id.encode()) % KEPT_LIVES
+    life = lifetime_of(vm)._replace(deleted_at=time.time())
+    slot = zlib.crc32(vm.id.encode()) % MAX_LIFETIME_RECORDS
     return Put("life", str(slot), None, json.dumps(life._asdict()))
 
 
-def _readable_lives(bodies: Iterable[str]) -> Iterator[Life]:
+def _parse_lifetimes(bodies: Iterable[str]) -> Iterator[VmLifetime]:
     """Parse stored lifetime records, skipping corrupt ones: they are only statistics."""
     for body in bodies:
         with contextlib.suppress(ValueError, TypeError):
-            life = Life._read(json.loads(body))
+            life = VmLifetime._read(json.loads(body))
             numbers = (life.cpus, life.memory_bytes, life.created_at, life.deleted_at or 0.0)
             if isinstance(life.name, str) and all(map(math.isfinite, numbers)):
                 yield life
 
 
-def classified(lives: Iterable[Life]) -> dict[Life, tuple[int, float]]:
+def classify_lifetimes(lives: Iterable[VmLifetime]) -> dict[VmLifetime, tuple[int, float]]:
     """Return each VM's class and age in seconds, oldest first. Imports numpy."""
     from novacron.placement.lifetimes import kind_of
 
@@ -90,16 +90,21 @@ class Train(TaskArguments):
     promote: bool = False
 
 
-class Learner:
+class LifetimePredictor:
     """Predicts VM lifetimes for placement and runs model training tasks."""
 
     def __init__(
-        self, records: HostRecords, inventory: Inventory, tasks: Tasks, places: bool, ml: Ml | None
+        self,
+        records: HostRecords,
+        inventory: Inventory,
+        tasks: Tasks,
+        use_in_placement: bool,
+        ml: Ml | None,
     ) -> None:
         self._records = records
         self._inventory = inventory
         self._tasks = tasks
-        self._places = places
+        self._use_in_placement = use_in_placement
         self.ml = ml
         tasks.register(Train, self._train, idle=True)
 
@@ -113,37 +118,40 @@ class Learner:
             )
         return await self.ml.engine()
 
-    async def lives(self) -> list[tuple[int, float, bool]]:
+    async def lifetimes(self) -> list[tuple[int, float, bool]]:
         """Return (class, age in seconds, deleted) for this node's current and deleted VMs."""
         ended = await self._records.load("life")
-        present = list(map(life_of, self._inventory.machines.values()))
+        present = list(map(lifetime_of, self._inventory.vms.values()))
 
         def rows() -> list[tuple[int, float, bool]]:
-            found = classified([*present, *_readable_lives(ended)])
+            found = classify_lifetimes([*present, *_parse_lifetimes(ended)])
             return [(*seen, life.deleted_at is not None) for life, seen in found.items()]
 
         return await trio.to_thread.run_sync(rows)
 
-    def life(self, machine: Vm) -> tuple[int, float]:
+    def class_and_age(self, vm: Vm) -> tuple[int, float]:
         """Return the lifetime class and age in seconds of a local VM, as placement needs them."""
-        return classified({life_of(one) for one in (machine, *self._inventory.machines.values())})[
-            life_of(machine)
-        ]
+        return classify_lifetimes(
+            {lifetime_of(one) for one in (vm, *self._inventory.vms.values())}
+        )[lifetime_of(vm)]
 
-    async def foresee(
-        self, fleet: Fleet, listed: Mapping[str, Iterable[JsonObject]], coming: Sequence[Life] = ()
+    async def predict(
+        self,
+        fleet: Fleet,
+        listed: Mapping[str, Iterable[JsonObject]],
+        new_vms: Sequence[VmLifetime] = (),
     ) -> dict[str, tuple[int, float]]:
         """Add to *fleet* a prediction of when each host will be empty.
 
         *listed* has the VMs by host id. Returns the class and age of each of *new_vms* by name;
         empty if there is no model.
         """
-        if not self._places or self.ml is None or not self.ml.available:
+        if not self._use_in_placement or self.ml is None or not self.ml.available:
             return {}
-        curves = await (await self.ml.engine()).lifetimes(self.lives)
+        curves = await (await self.ml.engine()).lifetimes(self.lifetimes)
         if curves is None:
             return {}
-        return await trio.to_thread.run_sync(_foresee, fleet, curves, listed, coming)
+        return await trio.to_thread.run_sync(_predict_outlook, fleet, curves, listed, new_vms)
 
     async def train(self, request: JsonObject, caller: str) -> Task:
         """Queue a model training task; they run one at a time. Raises ModelError."""
@@ -158,7 +166,7 @@ class Learner:
             name,
             arguments.seed,
             arguments.traces,
-            self.lives,
+            self.lifetimes,
             lambda done: context.progress("training", round(100 * done), 100, "steps"),
         )
         promoted = arguments.promote and result["better"]
@@ -167,21 +175,24 @@ class Learner:
         await context.commit(result=result | {"promoted": promoted})
 
 
-def _foresee(
-    fleet: Fleet, curves: Curves, listed: Mapping[str, Iterable[JsonObject]], coming: Sequence[Life]
+def _predict_outlook(
+    fleet: Fleet,
+    curves: Curves,
+    listed: Mapping[str, Iterable[JsonObject]],
+    new_vms: Sequence[VmLifetime],
 ) -> dict[str, tuple[int, float]]:
     import numpy
 
     from novacron.placement.lifetimes import Outlook
 
     places = {
-        Life(vm["name"], vm["cpus"], vm["memory_bytes"], vm["created_at"]): index
+        VmLifetime(vm["name"], vm["cpus"], vm["memory_bytes"], vm["created_at"]): index
         for index, host in enumerate(fleet.hosts)
         for vm in listed[host.id]
         if vm["state"] in ("running", "paused") and "created_at" in vm
     }
-    found = classified([*places, *coming])
+    found = classify_lifetimes([*places, *new_vms])
     kinds, ages = numpy.array([found[life] for life in places]).reshape(-1, 2).T
     at = numpy.fromiter(places.values(), int)
     fleet.outlook = Outlook(curves, len(fleet.hosts), kinds.astype(int), ages, at)
-    return {life.name: found[life] for life in coming}
+    return {life.name: found[life] for life in new_vms}

@@ -35,19 +35,19 @@ class Names:
 
     async def check(self, name: str, vm_id: str = "") -> None:
         """Raise VmConflictError if a VM other than *vm_id* has the name on any node."""
-        if self._has(name, vm_id):
+        if self._already_has_name(name, vm_id):
             return
-        self._check_here(name)
+        self._check_local(name)
         if self.cluster is not None:
             await self.cluster.check(name, vm_id)
 
     @contextlib.asynccontextmanager
     async def reserving(self, name: str, vm_id: str) -> AsyncIterator[None]:
         """Reserve *name* while the block adds the VM to the inventory. Raises VmConflictError."""
-        if self._has(name, vm_id):
+        if self._already_has_name(name, vm_id):
             yield
             return
-        self._check_here(name)
+        self._check_local(name)
         self._reserved[name.lower()] = vm_id
         try:
             if self.cluster is not None:
@@ -58,10 +58,10 @@ class Names:
             if self.cluster is not None:
                 self.cluster.reconcile(name)
 
-    def _has(self, name: str, vm_id: str) -> bool:
-        return any(vm.id == vm_id for vm in self._inventory.named(name))
+    def _already_has_name(self, name: str, vm_id: str) -> bool:
+        return any(vm.id == vm_id for vm in self._inventory.with_name(name))
 
-    def _check_here(self, name: str) -> None:
+    def _check_local(self, name: str) -> None:
         self._inventory.check_name(name)
         if name.lower() in self._reserved:
             raise VmConflictError(

@@ -9,8 +9,8 @@ from collections.abc import Iterable
 import trio
 
 from novacron.address import join_address
-from novacron.environment.machine import Machine as Host
-from novacron.environment.ports import holders
+from novacron.environment.host_files import HostFiles as Host
+from novacron.environment.ports import find_port_owners
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.spec import Publish, Vm
 
@@ -20,51 +20,53 @@ async def check_ports(vm: Vm, others: Iterable[Vm], before: Vm | None = None) ->
 
     Raises VmInvalidError for an address of another host, and VmConflictError for a port in use.
     """
-    wanted = vm.published_ports()
+    requested = vm.published_ports()
     held = before.published_ports() if before else []
-    for index, port in enumerate(wanted):
-        if any(_meet(port, other) for other in wanted[:index]):
+    for index, port in enumerate(requested):
+        if any(_ports_conflict(port, other) for other in requested[:index]):
             raise VmInvalidError(
-                f"cannot publish {_named(port)} for {vm.name}",
+                f"cannot publish {_format_port(port)} for {vm.name}",
                 why="the host port is listed twice",
                 remedy="map each host port to only one guest port",
             )
         for other in others:
-            if other.id != vm.id and any(_meet(port, theirs) for theirs in other.published_ports()):
+            if other.id != vm.id and any(
+                _ports_conflict(port, theirs) for theirs in other.published_ports()
+            ):
                 raise VmConflictError(
-                    f"cannot publish {_named(port)} for {vm.name}",
+                    f"cannot publish {_format_port(port)} for {vm.name}",
                     why=f"the port is in use by {other.name}",
                     remedy=f"choose another port, or stop {other.name}",
                 )
-        if not any(_meet(port, one) for one in held):
-            await trio.to_thread.run_sync(_try, vm.name, port)
+        if not any(_ports_conflict(port, one) for one in held):
+            await trio.to_thread.run_sync(_check_bindable, vm.name, port)
 
 
-def check_forwarding(vm: Vm, complaint: str) -> None:
+def check_forwarding(vm: Vm, qemu_error: str) -> None:
     """Raise VmConflictError if QEMU failed because its user may not bind a privileged port."""
     low = [port for nic in vm.nics for port in nic.publish if port.host_port < 1024]
-    if low and "host forwarding rule" in complaint:
+    if low and "host forwarding rule" in qemu_error:
         raise VmConflictError(
-            f"cannot publish {_named(low[0])} for {vm.name}",
+            f"cannot publish {_format_port(low[0])} for {vm.name}",
             why="the user that QEMU runs as may not bind ports below 1024",
             remedy=f"choose a port of 1024 or higher, or allow lower ports for all users of this host: sysctl net.ipv4.ip_unprivileged_port_start={low[0].host_port}",
         )
 
 
-def _meet(one: Publish, other: Publish) -> bool:
+def _ports_conflict(one: Publish, other: Publish) -> bool:
     anywhere = "0.0.0.0"
     return (one.protocol, one.host_port) == (other.protocol, other.host_port) and (
         one.host_address == other.host_address or anywhere in (one.host_address, other.host_address)
     )
 
 
-def _named(port: Publish) -> str:
+def _format_port(port: Publish) -> str:
     return join_address(port.host_address, port.host_port) + (
         "/udp" if port.protocol == "udp" else ""
     )
 
 
-def _try(name: str, port: Publish) -> None:
+def _check_bindable(name: str, port: Publish) -> None:
     kind = socket.SOCK_STREAM if port.protocol == "tcp" else socket.SOCK_DGRAM
     try:
         with socket.socket(socket.AF_INET, kind) as trial:
@@ -72,9 +74,11 @@ def _try(name: str, port: Publish) -> None:
             trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             trial.bind((port.host_address, port.host_port))
     except OSError as exc:
-        what = f"cannot publish {_named(port)} for {name}"
+        what = f"cannot publish {_format_port(port)} for {name}"
         if exc.errno == errno.EADDRINUSE:
-            by = ", ".join(f"pid {one.pid} ({one.name})" for one in holders(port.host_port, Host()))
+            by = ", ".join(
+                f"pid {one.pid} ({one.name})" for one in find_port_owners(port.host_port, Host())
+            )
             raise VmConflictError(
                 what,
                 why=f"the port is in use by {by or 'another process'}",

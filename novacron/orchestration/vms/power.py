@@ -13,16 +13,16 @@ import trio
 from novacron.config.schema import OrchestrationSettings
 from novacron.errors import NovaCronError
 from novacron.orchestration.containment import contained
-from novacron.orchestration.events import Events
-from novacron.orchestration.tasks.queue import Tasks
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.locks import acquire_locks, locked_volume
 from novacron.orchestration.vms.ports import check_forwarding
+from novacron.tasks.events import Events
+from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmConflictError, VmError, VmUnavailableError, VmUnresponsiveError
-from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
-from novacron.vm.qemu.guest import BEAT, BEAT_DEADLINE, Guest
+from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
+from novacron.vm.qemu.guest import HEARTBEAT_SECONDS, HEARTBEAT_TIMEOUT_SECONDS, Guest
 from novacron.vm.qemu.machine_types import bootable_machine_type
 from novacron.vm.qemu.processes import Process
 from novacron.vm.spec import Vm
@@ -30,8 +30,8 @@ from novacron.vm.storage.pools import Pools, PoolUnavailableError, pools_of
 
 log = logging.getLogger("novacron.vm")
 
-LONGEST_DELAY_SECONDS = 300.0
-STEADY_SECONDS = 600.0
+MAX_BACKOFF_SECONDS = 300.0
+STABLE_UPTIME_SECONDS = 600.0
 """Uptime after which the restart back-off is reset."""
 POLL_INTERVAL_SECONDS = 0.25
 LOCK_INTERVAL_SECONDS = 5.0
@@ -92,8 +92,8 @@ class Power:
 
     def running(self) -> list[Vm]:
         """Return the VMs that use memory and ports on this host."""
-        machines = self._inventory.machines
-        return [machines[id] for id in self.guests if id in machines and id not in self._only_disks]
+        vms = self._inventory.vms
+        return [vms[id] for id in self.guests if id in vms and id not in self._only_disks]
 
     def running_guest(self, id: str) -> Guest | None:
         """Return the VM's guest, or None if it is stopped or QEMU has only opened its disks."""
@@ -101,7 +101,7 @@ class Power:
 
     def is_in_use(self, guest: Guest) -> bool:
         """Return whether *guest* is the VM's active QEMU: not migrating, disk-only or stale."""
-        vm = self._inventory.machines.get(guest.id)
+        vm = self._inventory.vms.get(guest.id)
         in_transit = vm is not None and vm.move is not None and vm.move.state != "arrived"
         return not in_transit and self.running_guest(guest.id) is guest
 
@@ -116,31 +116,31 @@ class Power:
 
     # --- Starting --------------------------------------------------------------------------------
 
-    async def find(self, nursery: trio.Nursery) -> None:
+    async def adopt_running(self, nursery: trio.Nursery) -> None:
         """Adopt every running VM, whoever started it, and supervise VMs in *nursery* from now on."""
         self._nursery = nursery
-        found = await self._hypervisor.find()
+        found = await self._hypervisor.find_all()
         for id, process in found.items():
             with contained("adopt a running VM", id):
                 await self._adopt(id, process)
 
     async def _adopt(self, id: str, process: Process) -> None:
-        machine = self._inventory.machines.get(id)
+        vm = self._inventory.vms.get(id)
         ours = await self._hypervisor.is_ours(process)
         # A VM migrating between two nodes on one host has two QEMUs: leave the other node's alone.
-        moves = machine and machine.move and machine.move.state != "arrived"
-        if machine is not None and (ours or (machine.on_node_loss == "wait" and not moves)):
-            self._attend(self._hypervisor.adopt(machine, process))
-        elif machine is not None:
+        moves = vm and vm.move and vm.move.state != "arrived"
+        if vm is not None and (ours or (vm.on_node_loss == "wait" and not moves)):
+            self._start_supervising(self._hypervisor.adopt(vm, process))
+        elif vm is not None:
             # Another node on this host has taken it over.
-            log.warning("VM was started by another node", extra={"vm": machine.name})
+            log.warning("VM was started by another node", extra={"vm": vm.name})
         elif ours:
             log.warning(
                 "running VM has no record; leaving it running",
                 extra={"vm": id, "pid": process.pid},
             )
 
-    async def start(self, machine: Vm, *, incoming: bool = False, paused: bool = False) -> Guest:
+    async def start(self, vm: Vm, *, incoming: bool = False, paused: bool = False) -> Guest:
         """Start *vm* and wait until it runs, unless it awaits *incoming* state or is *paused*.
 
         Raises:
@@ -148,75 +148,73 @@ class Power:
           VmCapacityError: not enough memory or vCPUs.
           VmUnavailableError: QEMU is missing or failed to start.
         """
-        with self._launch(machine), contextlib.ExitStack() as reserved:
-            machine = await self._confirmed(machine)
-            await self._admission.admit(machine, Purpose.START, saved_memory=incoming)
-            reserved.enter_context(self._admission.reserving(machine))
+        with self._launch(vm), contextlib.ExitStack() as reserved:
+            vm = await self._confirm_owner(vm)
+            await self._admission.admit(vm, Purpose.START, saved_memory=incoming)
+            reserved.enter_context(self._admission.reserving(vm))
             if not incoming:
-                machine = await self.make_bootable(machine)
-            guest = await self._start_qemu(machine, incoming=incoming, paused=paused)
-            self._runs[machine.id] += 1
-            self._attend(guest)
-        await self._until_started(machine, guest)
-        saved = self._inventory.machines.get(machine.id)
-        if machine.restart_needed and saved is machine:
-            await self._inventory.update(machine.id, restart_needed=False)
+                vm = await self.make_bootable(vm)
+            guest = await self._start_qemu(vm, incoming=incoming, paused=paused)
+            self._runs[vm.id] += 1
+            self._start_supervising(guest)
+        await self._wait_started(vm, guest)
+        saved = self._inventory.vms.get(vm.id)
+        if vm.restart_needed and saved is vm:
+            await self._inventory.update(vm.id, restart_needed=False)
         return guest
 
-    async def _confirmed(self, vm: Vm) -> Vm:
+    async def _confirm_owner(self, vm: Vm) -> Vm:
         """Confirm that this node owns *vm*, and re-enable image locks that a fail-over disabled."""
-        saved = self._inventory.machines.get(vm.id)
+        saved = self._inventory.vms.get(vm.id)
         await self._fence.confirm_owner(vm.id, starting=True)
         if saved is not None:
             # Raises if the VM was given up meanwhile.
-            current = self._inventory.machine(vm.id)
+            current = self._inventory.find_vm(vm.id)
             vm = current if saved is vm else vm
         if vm.taken is None or vm.taken.locks or await locked_volume(self._pools, vm):
             return vm
         taken = vm.taken.model_copy(update={"locks": True})
-        is_saved = self._inventory.machines.get(vm.id) is vm
+        is_saved = self._inventory.vms.get(vm.id) is vm
         updated = await self._inventory.update(vm.id, taken=taken)
         return updated if is_saved else vm.model_copy(update={"taken": taken})
 
-    async def make_bootable(self, machine: Vm) -> Vm:
+    async def make_bootable(self, vm: Vm) -> Vm:
         """Switch a VM that is about to boot to a machine type that this QEMU has, and save it."""
-        qemu = (await self._hypervisor.facts()).qemu
-        machine_type = bootable_machine_type(qemu, machine.machine_type)
-        if machine_type == machine.machine_type:
-            return machine
+        qemu = (await self._hypervisor.capabilities()).qemu
+        machine_type = bootable_machine_type(qemu, vm.machine_type)
+        if machine_type == vm.machine_type:
+            return vm
         log.warning(
             "QEMU %s lacks machine type %s; the VM now uses %s",
             qemu.text,
-            machine.machine_type,
+            vm.machine_type,
             machine_type,
-            extra={"vm": machine.name},
+            extra={"vm": vm.name},
         )
         change = {"machine_type": machine_type}
-        saved = self._inventory.machines.get(machine.id)
-        if saved is machine:
-            return await self._inventory.save(machine.model_copy(update=change))
+        saved = self._inventory.vms.get(vm.id)
+        if saved is vm:
+            return await self._inventory.save(vm.model_copy(update=change))
         if saved is not None:
             await self._inventory.save(saved.model_copy(update=change))
-        return machine.model_copy(update=change)
+        return vm.model_copy(update=change)
 
-    async def open_disks(self, machine: Vm, *, incoming: bool = False) -> Guest:
+    async def open_disks(self, vm: Vm, *, incoming: bool = False) -> Guest:
         """Start a QEMU that only opens the disks of *vm*, using no guest memory or ports.
 
         With *incoming*, the disks are written from outside. Raises as :meth:`start`, except for
         capacity and ports.
         """
-        with self._launch(machine):
-            machine = await self._confirmed(machine)
-            qemu = (await self._hypervisor.facts()).qemu
+        with self._launch(vm):
+            vm = await self._confirm_owner(vm)
+            qemu = (await self._hypervisor.capabilities()).qemu
             # No guest sees this hardware, and this QEMU may lack the VM's own.
-            machine_type = bootable_machine_type(qemu, machine.machine_type)
-            machine = machine.model_copy(
-                update={"nics": (), "machine_type": machine_type, "cpu_model": ""}
-            )
-            guest = await self._start_qemu(machine, incoming=incoming, paused=True)
-            self._only_disks.add(machine.id)
-            self._attend(guest)
-        await self._until_started(machine, guest)
+            machine_type = bootable_machine_type(qemu, vm.machine_type)
+            vm = vm.model_copy(update={"nics": (), "machine_type": machine_type, "cpu_model": ""})
+            guest = await self._start_qemu(vm, incoming=incoming, paused=True)
+            self._only_disks.add(vm.id)
+            self._start_supervising(guest)
+        await self._wait_started(vm, guest)
         return guest
 
     @contextlib.contextmanager
@@ -225,8 +223,8 @@ class Power:
             raise VmConflictError(f"{vm.name} is already running")
         if vm.id in self._launching:
             raise VmConflictError(f"{vm.name} is already being started")
-        check_here(vm)
-        with _announced(self._launching, vm.id):
+        check_not_handed_over(vm)
+        with _mark_in_progress(self._launching, vm.id):
             yield
 
     async def _start_qemu(self, vm: Vm, *, incoming: bool, paused: bool) -> Guest:
@@ -238,22 +236,22 @@ class Power:
             deadline=self._fence.deadline(vm.id, vm.name),
         )
 
-    async def _until_started(self, machine: Vm, guest: Guest) -> None:
-        await guest.started(START_DEADLINE)
+    async def _wait_started(self, vm: Vm, guest: Guest) -> None:
+        await guest.wait_started(START_TIMEOUT_SECONDS)
         if guest.ended.is_set():
-            why = await trio.to_thread.run_sync(self._hypervisor.failure, machine.id)
-            check_forwarding(machine, why)
+            why = await trio.to_thread.run_sync(self._hypervisor.last_error, vm.id)
+            check_forwarding(vm, why)
             raise VmUnavailableError(
-                f"QEMU failed to start {machine.name}",
+                f"QEMU failed to start {vm.name}",
                 why=why or guest.exit_reason or "QEMU exited immediately",
                 remedy="check the VM's configuration with `novacron vm show`",
             )
 
-    def _attend(self, guest: Guest) -> None:
+    def _start_supervising(self, guest: Guest) -> None:
         assert self._nursery is not None
         self.guests[guest.id] = guest
         self._nursery.start_soon(self._supervise, guest, self._runs[guest.id])
-        vm = self._inventory.machines.get(guest.id)
+        vm = self._inventory.vms.get(guest.id)
         if vm is not None and vm.taken is not None and not vm.taken.locks:
             self._nursery.start_soon(self._restore_locks, guest)
 
@@ -265,23 +263,23 @@ class Power:
                 await guest.ended.wait()
                 return
             # Back off only after an error, so that errors do not flood the log.
-            delay_seconds = min(2 * delay_seconds, LONGEST_DELAY_SECONDS)
+            delay_seconds = min(2 * delay_seconds, MAX_BACKOFF_SECONDS)
             with contained("restore the image locks of a VM", guest.name):
-                if await self._try_locks(guest):
+                if await self._try_acquire_locks(guest):
                     return
                 delay_seconds = LOCK_INTERVAL_SECONDS
 
-    async def _try_locks(self, guest: Guest) -> bool:
-        vm = self._inventory.machines.get(guest.id)
+    async def _try_acquire_locks(self, guest: Guest) -> bool:
+        vm = self._inventory.vms.get(guest.id)
         if vm is None or vm.taken is None or vm.taken.locks:
             return True
         if self._tasks.busy(vm.id) or vm.id in self._locking:
             return False
         migrating = vm.move is not None and vm.move.state != "arrived"
         # A QEMU frozen by fencing shows as paused, but does not respond.
-        if migrating or guest.held or guest.state not in ("running", "paused"):
+        if migrating or guest.freeze_reason or guest.state not in ("running", "paused"):
             return False
-        with _announced(self._locking, vm.id):
+        with _mark_in_progress(self._locking, vm.id):
             if not await acquire_locks(self._pools, vm, guest):
                 return False
             await self._inventory.update(vm.id, taken=vm.taken.model_copy(update={"locks": True}))
@@ -293,28 +291,28 @@ class Power:
         began = trio.current_time()
         while not guest.ended.is_set():
             with contained("supervise a VM", guest.name):
-                await guest.attend()
+                await guest.supervise()
                 break
-            await trio.sleep(BEAT)
+            await trio.sleep(HEARTBEAT_SECONDS)
         status = ""
         with contained("read the exit status of a VM", guest.name):
-            status = await self._hypervisor.how_it_ended(guest.id)
+            status = await self._hypervisor.exit_status(guest.id)
         crashed = guest.panicked or guest.internal_error
         clean = (status == "exit 0" or guest.shut_down) and not crashed
         only_disks = guest.id in self._only_disks
-        guest.exit_reason = _sentence(guest, status)
+        guest.exit_reason = _describe_exit(guest, status)
         if not only_disks:
             self.last_exit[guest.id] = guest.exit_reason
         del self.guests[guest.id]
         self._only_disks.discard(guest.id)
         guest.settled.set()
         ran_seconds = trio.current_time() - began + guest.earlier_seconds
-        if ran_seconds > STEADY_SECONDS and not only_disks:
+        if ran_seconds > STABLE_UPTIME_SECONDS and not only_disks:
             self.restarts.pop(guest.id, None)
         with contained("apply the restart policy of a VM", guest.name):
             self.publish_state(guest)
             if not only_disks:
-                await self._apply_policy(guest.id, run, clean=clean)
+                await self._apply_restart_policy(guest.id, run, clean=clean)
 
     def publish_state(self, guest: Guest) -> None:
         """Publish an event with the current state of *guest*."""
@@ -332,20 +330,20 @@ class Power:
             why=self.last_exit.get(guest.id, "") if ended else guest.why,
         )
 
-    def renamed(self, id: str, name: str) -> None:
+    def rename_guest(self, id: str, name: str) -> None:
         """Update the name of a running guest after its VM was renamed."""
         if id in self.guests:
             self.guests[id].name = name
 
     # --- Policy ----------------------------------------------------------------------------------
 
-    async def _apply_policy(self, id: str, run: int, *, clean: bool) -> None:
+    async def _apply_restart_policy(self, id: str, run: int, *, clean: bool) -> None:
         while True:
             # A task may have stopped the VM, and must record the desired state first.
             if not self._tasks.busy(id):
                 break
             await trio.sleep(POLL_INTERVAL_SECONDS)
-        vm = self._down(id, run)
+        vm = self._vm_needing_start(id, run)
         if vm is None:
             return
         if not clean:
@@ -359,16 +357,16 @@ class Power:
     def retry_start(self, id: str) -> None:
         """Retry an automatic start that failed before QEMU launched, as if the VM had crashed."""
         assert self._nursery is not None
-        vm = self._down(id, 0)
+        vm = self._vm_needing_start(id, 0)
         if vm is not None and restarts_after(vm, clean=False):
             self._nursery.start_soon(self._restart, id, 0)
 
     async def _restart(self, id: str, run: int) -> None:
         """Restart the VM with exponential back-off until a QEMU launches."""
-        while (vm := self._down(id, run)) is not None:
+        while (vm := self._vm_needing_start(id, run)) is not None:
             count = self.restarts[id] = self.restarts.get(id, 0) + 1
             delay_seconds = self._settings.restart_delay * 2 ** min(count - 1, 20)
-            await trio.sleep(min(LONGEST_DELAY_SECONDS, delay_seconds))
+            await trio.sleep(min(MAX_BACKOFF_SECONDS, delay_seconds))
             with contained("restart a VM", vm.name):
                 try:
                     if await self._start_when_possible(id, run, trio.CapacityLimiter(1)):
@@ -386,31 +384,31 @@ class Power:
         try:
             while True:
                 async with slots:
-                    vm = self._down(id, run)
+                    vm = self._vm_needing_start(id, run)
                     if vm is None:
                         return False
-                    if not self._note_obstacle(vm):
+                    if not self._report_if_blocked(vm):
                         # The pool may have become unavailable since it was polled.
                         with (
-                            _announced(self._automatic_starts, id),
+                            _mark_in_progress(self._automatic_starts, id),
                             contextlib.suppress(PoolUnavailableError),
                         ):
                             await self._pools.require_present(pools_of(vm, self._inventory.images))
-                            await self.start(self._inventory.machine(id))
+                            await self.start(self._inventory.find_vm(id))
                             return True
                 await trio.sleep(POLL_INTERVAL_SECONDS)
         finally:
             self.waiting.pop(id, None)
 
-    def _down(self, id: str, run: int) -> Vm | None:
+    def _vm_needing_start(self, id: str, run: int) -> Vm | None:
         """Return the VM if it should be running and has not started since launch number *run*."""
-        vm = self._inventory.machines.get(id)
+        vm = self._inventory.vms.get(id)
         started = self._runs[id] != run or (id in self.guests and id not in self._only_disks)
         return None if vm is None or vm.wanted != "running" or started else vm
 
-    def _note_obstacle(self, vm: Vm) -> bool:
+    def _report_if_blocked(self, vm: Vm) -> bool:
         """Return whether the start of *vm* is blocked, and publish why in :attr:`waiting`."""
-        if absent := self._pools.absent(pools_of(vm, self._inventory.images)):
+        if absent := self._pools.absence_error(pools_of(vm, self._inventory.images)):
             why = f"waiting for a storage pool: {absent.what}"
         elif kind := self._tasks.busy(vm.id):
             why = f"waiting for task {kind}"
@@ -439,7 +437,12 @@ class Power:
     # --- Stopping--------------------------------------------------------------------------------
 
     async def stop(
-        self, vm: Vm, *, force: bool, within: float, hurry: Callable[[], bool] = lambda: False
+        self,
+        vm: Vm,
+        *,
+        force: bool,
+        timeout_seconds: float,
+        should_force: Callable[[], bool] = lambda: False,
     ) -> None:
         """Stop the VM, if it is running, and wait until QEMU has exited.
 
@@ -451,63 +454,65 @@ class Power:
             return
         if not force and vm.id not in self._only_disks:
             # The request resumes a paused guest, which must not run on two nodes.
-            check_here(vm)
-            await _shut_down(guest, within, hurry)
+            check_not_handed_over(vm)
+            await _shut_down(guest, timeout_seconds, should_force)
         if not guest.ended.is_set():
-            await guest.end()
+            await guest.terminate()
         await guest.settled.wait()
 
-    async def _guest_to_stop(self, machine: Vm) -> Guest | None:
+    async def _guest_to_stop(self, vm: Vm) -> Guest | None:
         """Return the guest to stop, adopting any unsupervised QEMU left by a cancelled start."""
         while True:
-            await self.wait_launched(machine.id)
-            if guest := self.guests.get(machine.id):
+            await self.wait_launched(vm.id)
+            if guest := self.guests.get(vm.id):
                 return guest
-            process = await self._hypervisor.find_own(machine.id)
-            if machine.id in self._launching or machine.id in self.guests:
+            process = await self._hypervisor.find_own(vm.id)
+            if vm.id in self._launching or vm.id in self.guests:
                 continue
             if process is None:
                 return None
-            guest = self._hypervisor.adopt(machine, process)
-            self._attend(guest)
+            guest = self._hypervisor.adopt(vm, process)
+            self._start_supervising(guest)
             with contextlib.suppress(VmUnresponsiveError):
-                await guest.reached(BEAT_DEADLINE)
+                await guest.wait_connected(HEARTBEAT_TIMEOUT_SECONDS)
             return guest
 
 
-async def _shut_down(guest: Guest, within_seconds: float, hurry: Callable[[], bool]) -> None:
+async def _shut_down(
+    guest: Guest, timeout_seconds: float, should_force: Callable[[], bool]
+) -> None:
     """Ask *guest* repeatedly to shut down until it does or *should_force* returns true."""
 
-    async def keep_asking() -> None:
+    async def repeat_request() -> None:
         while True:
             next_press = trio.current_time() + PRESS_INTERVAL_SECONDS
             with contextlib.suppress(VmError):
-                await guest.reached(PRESS_INTERVAL_SECONDS)
-                await guest.ask_to_shut_down()
+                await guest.wait_connected(PRESS_INTERVAL_SECONDS)
+                await guest.request_shutdown()
             await trio.sleep_until(next_press)
 
-    with trio.move_on_after(within_seconds):
+    with trio.move_on_after(timeout_seconds):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_asking)
-            while not (guest.ended.is_set() or hurry()):
+            nursery.start_soon(repeat_request)
+            while not (guest.ended.is_set() or should_force()):
                 with trio.move_on_after(POLL_INTERVAL_SECONDS):
                     await guest.ended.wait()
             nursery.cancel_scope.cancel()
         return
     raise VmUnresponsiveError(
         f"{guest.name} did not shut down",
-        why=guest.why or f"timed out after {within_seconds:g} s",
+        why=guest.why or f"timed out after {timeout_seconds:g} s",
         remedy=f"wait and check again, or force it off: novacron vm stop --force {guest.name}",
     )
 
 
 @contextlib.contextmanager
-def _announced(under_way: dict[str, trio.Event], id: str) -> Iterator[None]:
-    over = under_way[id] = trio.Event()
+def _mark_in_progress(in_progress: dict[str, trio.Event], id: str) -> Iterator[None]:
+    over = in_progress[id] = trio.Event()
     try:
         yield
     finally:
-        del under_way[id]
+        del in_progress[id]
         over.set()
 
 
@@ -516,18 +521,18 @@ def restarts_after(vm: Vm, *, clean: bool) -> bool:
     return vm.restart == "always" or (vm.restart == "on-failure" and not clean)
 
 
-def check_here(machine: Vm) -> None:
+def check_not_handed_over(vm: Vm) -> None:
     """Raise VmConflictError if *vm* was handed over and may be running on another node."""
-    move = machine.move
+    move = vm.move
     if move is not None and move.state == "leaving":
         raise VmConflictError(
-            f"{machine.name} may already be running on {move.node_name}",
+            f"{vm.name} may already be running on {move.node_name}",
             why="the migration handed the VM over, and the destination has not yet confirmed the result",
             remedy=f"start {move.node_name} or restore connectivity, so that this node can query it. If it is permanently lost, cancel the task vm.settle (`novacron task`)",
         )
 
 
-def _sentence(guest: Guest, status: str) -> str:
+def _describe_exit(guest: Guest, status: str) -> str:
     when = time.strftime("%Y-%m-%d %H:%M:%S")
     if guest.panicked:
         return f"the guest kernel panicked at {when}"

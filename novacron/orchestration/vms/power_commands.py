@@ -10,17 +10,17 @@ from itertools import takewhile
 import trio
 
 from novacron.orchestration.requests import OfVm, RestartVm, StopVm
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.power import Power, check_here
+from novacron.orchestration.vms.power import Power, check_not_handed_over
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.qemu.allowances import scaled_seconds
-from novacron.vm.qemu.guest import LONGEST_START_SECONDS
+from novacron.vm.qemu.guest import MAX_START_SECONDS
 from novacron.vm.spec import Stored, Vm
 
-START_DEADLINE_SECONDS = LONGEST_START_SECONDS + 120.0
+START_DEADLINE_SECONDS = MAX_START_SECONDS + 120.0
 """For a start task, including its time in the queue; scaled up for a large guest."""
 RESTART_SHUTDOWN_SECONDS = 60.0
 
@@ -74,7 +74,7 @@ class PowerCommands:
         tasks.register(RestartTask, self._restart)
 
     async def start(self, request: OfVm, caller: str) -> Task:
-        vm = self._inventory.machine(request.vm)
+        vm = self._inventory.find_vm(request.vm)
         ahead = self._tasks.active(vm.id)
         if vm.id in self._power.guests and all(task.kind != StopTask.KIND for task in ahead):
             raise VmConflictError(f"{vm.name} is already running")
@@ -83,21 +83,21 @@ class PowerCommands:
         return await self._enqueue(StartTask(id=vm.id), vm, caller, deadline_seconds=deadline)
 
     async def stop(self, request: StopVm, caller: str) -> Task:
-        vm = self._inventory.machine(request.vm)
+        vm = self._inventory.find_vm(request.vm)
         stop = StopTask(id=vm.id, force=request.force, within=request.timeout)
         return await self._enqueue(stop, vm, caller, overtakes=request.force)
 
     async def restart(self, request: RestartVm, caller: str) -> Task:
-        vm = self._inventory.machine(request.vm)
+        vm = self._inventory.find_vm(request.vm)
         return await self._enqueue(RestartTask(id=vm.id, force=request.force), vm, caller)
 
     async def pause(self, request: OfVm) -> None:
-        await self._power.guest_of(self._inventory.machine(request.vm)).pause()
+        await self._power.guest_of(self._inventory.find_vm(request.vm)).pause()
 
     async def resume(self, request: OfVm) -> None:
-        vm = self._inventory.machine(request.vm)
+        vm = self._inventory.find_vm(request.vm)
         guest = self._power.guest_of(vm)
-        check_here(vm)
+        check_not_handed_over(vm)
         if vm.move is not None and vm.move.state == "arriving":
             raise VmConflictError(
                 f"cannot resume {vm.name}",
@@ -127,12 +127,12 @@ class PowerCommands:
         )
 
     async def _start(self, context: TaskContext, start: StartTask) -> None:
-        vm = self._inventory.machine(start.id)
+        vm = self._inventory.find_vm(start.id)
         if not context.task.caller and vm.wanted != "running":
             # A rollback queued this start, and an operator's stop came in between.
             await context.commit(result={"id": vm.id, "name": vm.name})
             return
-        async with self._undone_if_cancelled(context, vm):
+        async with self._undo_on_cancel(context, vm):
             if vm.id not in self._power.guests:
                 self._power.restarts.pop(vm.id, None)
                 self._power.last_exit.pop(vm.id, None)
@@ -141,23 +141,23 @@ class PowerCommands:
 
     async def _stop(self, context: TaskContext, stop: StopTask) -> None:
         if context.task.overtakes:
-            await self._stop_at_once(context, stop.id)
+            await self._force_stop(context, stop.id)
             return
-        vm = self._inventory.machine(stop.id)
+        vm = self._inventory.find_vm(stop.id)
         await self._shut_down(context, vm, force=stop.force, within_seconds=stop.within)
         await self._commit(context, vm, "stopped")
 
     async def _restart(self, context: TaskContext, restart: RestartTask) -> None:
-        vm = self._inventory.machine(restart.id)
-        async with self._undone_if_cancelled(context, vm):
+        vm = self._inventory.find_vm(restart.id)
+        async with self._undo_on_cancel(context, vm):
             await self._shut_down(
                 context, vm, force=restart.force, within_seconds=RESTART_SHUTDOWN_SECONDS
             )
-            await self._power.start(self._inventory.machine(vm.id))
+            await self._power.start(self._inventory.find_vm(vm.id))
             await self._commit(context, vm, "running")
 
     @contextlib.asynccontextmanager
-    async def _undone_if_cancelled(self, context: TaskContext, vm: Vm) -> AsyncIterator[None]:
+    async def _undo_on_cancel(self, context: TaskContext, vm: Vm) -> AsyncIterator[None]:
         """Return *vm* to its previous desired state if the task is cancelled.
 
         Not a stored undo step: a task interrupted by a node stop is resumed, and its guest must
@@ -171,7 +171,7 @@ class PowerCommands:
                 with trio.CancelScope(shield=True):
                     if not was_running or vm.id not in self._power.guests:
                         # Also stops an unsupervised QEMU whose launch was interrupted.
-                        await self._power.stop(vm, force=True, within=0)
+                        await self._power.stop(vm, force=True, timeout_seconds=0)
                     if vm.wanted == "running":
                         await self._enqueue(StartTask(id=vm.id), vm, caller="")
             raise
@@ -186,9 +186,11 @@ class PowerCommands:
             )
 
         context.progress("" if force else "waiting for the guest to shut down")
-        await self._power.stop(vm, force=force, within=within_seconds, hurry=forced_task_waits)
+        await self._power.stop(
+            vm, force=force, timeout_seconds=within_seconds, should_force=forced_task_waits
+        )
 
-    async def _stop_at_once(self, context: TaskContext, id: str) -> None:
+    async def _force_stop(self, context: TaskContext, id: str) -> None:
         """Terminate QEMU immediately, without waiting for the task that holds the VM.
 
         The record is written only after earlier tasks have finished, because they write it too;
@@ -200,14 +202,14 @@ class PowerCommands:
         # A launch cancelled midway could leave a QEMU that appears after the stop.
         await self._power.wait_launched(id)
         await self._cancel_starts(earlier)
-        await self._end_qemu(id)
+        await self._terminate_qemu(id)
         for task in earlier:
             context.progress(f"stopped; waiting for {task.kind} to finish")
             with contextlib.suppress(KeyError):  # already ended and pruned
-                await self._tasks.ended(task.id)
+                await self._tasks.wait_ended(task.id)
         await self._power.wait_automatic_start(id)
-        await self._end_qemu(id)
-        if vm := self._inventory.machines.get(id):
+        await self._terminate_qemu(id)
+        if vm := self._inventory.vms.get(id):
             await self._commit(context, vm, "stopped")
         elif any(task.kind in _MIGRATING for task in earlier):
             raise VmConflictError(
@@ -227,19 +229,19 @@ class PowerCommands:
                 if task.kind in _STARTING:
                     nursery.start_soon(cancel, task)
 
-    async def _end_qemu(self, id: str) -> None:
+    async def _terminate_qemu(self, id: str) -> None:
         self._check_no_handover(id)
-        if vm := self._inventory.machines.get(id):
-            await self._power.stop(vm, force=True, within=0)
+        if vm := self._inventory.vms.get(id):
+            await self._power.stop(vm, force=True, timeout_seconds=0)
 
     def _check_no_handover(self, id: str) -> None:
         """Refuse a forced stop during a migration hand-over: the VM may run on the destination."""
-        vm = self._inventory.machines.get(id)
+        vm = self._inventory.vms.get(id)
         if vm is not None and any(task.kind in _MIGRATING for task in self._tasks.active(id)):
-            check_here(vm)
+            check_not_handed_over(vm)
 
     async def _commit(self, context: TaskContext, vm: Vm, wanted: str) -> None:
-        if self._inventory.machine(vm.id).on_node_loss == "restart":
+        if self._inventory.find_vm(vm.id).on_node_loss == "restart":
             await self._fence.share(await self._inventory.update(vm.id, wanted=wanted))
         await self._inventory.modify(
             vm.id,

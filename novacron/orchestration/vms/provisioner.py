@@ -9,17 +9,17 @@ from functools import partial
 
 import trio
 
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments, UndoStep
-from novacron.orchestration.tasks.rollback import Trashed
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.lifetimes import ending
+from novacron.orchestration.vms.lifetimes import lifetime_record
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.trash.entries import entries_of_vm
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of_vm
 from novacron.orchestration.vms.views import summary
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.rollback import Trashed
 from novacron.vm.devices.registry import create_files, writable_disks
 from novacron.vm.errors import VmConflictError, VmError
 from novacron.vm.hypervisor import Hypervisor
@@ -96,12 +96,12 @@ class Provisioner:
                 await context.record_undo(UndoCreate(id=vm.id), self._inventory.to_record(vm))
                 self._inventory.cache(vm)
         context.progress("creating disks")
-        await self.make_files(vm)
+        await self.create_vm_files(vm)
         if arguments.start:
             context.progress("starting the VM")
             await self._power.start(vm)
         wanted = {"wanted": "running"} if arguments.start else {}
-        vm = self._inventory.machine(vm.id).model_copy(update=wanted)
+        vm = self._inventory.find_vm(vm.id).model_copy(update=wanted)
         shown = summary(vm, self._power, "", self._hypervisor.accelerator_name)
         await self._inventory.modify(
             vm.id,
@@ -110,29 +110,30 @@ class Provisioner:
         )
 
     async def _undo_create(self, undo: UndoCreate) -> Trashed:
-        vm = self._inventory.machines.get(undo.id)
+        vm = self._inventory.vms.get(undo.id)
         if vm is None:
             return None
-        kept = []
-        await self._power.stop(vm, force=True, within=0)
-        await self._trash.available(pools_of_vm(vm))
+        trashed = []
+        await self._power.stop(vm, force=True, timeout_seconds=0)
+        await self._trash.require_pools(pools_of_vm(vm))
         # The guest may have run for a long time if the node was killed before the task finished.
         launched = await trio.Path(self._hypervisor.directory(vm.id)).is_dir()
         # If the VM's directory is missing, an interrupted move to the trash must be completed.
         if launched and (
-            await self._trash.any_written(writable_disks(vm)) or not await self._trash.in_place(vm)
+            await self._trash.any_written(writable_disks(vm))
+            or not await self._trash.has_directories(vm)
         ):
-            kept = await self._trash.keep_vm(vm, "rollback")
+            trashed = await self._trash.add_vm(vm, "rollback")
         await self.remove_files(vm)
         await self._inventory.drop(vm.id)
-        return [entry.summary() for entry in kept]
+        return [entry.summary() for entry in trashed]
 
-    async def make_files(self, vm: Vm, but: Collection[str] = ()) -> None:
+    async def create_vm_files(self, vm: Vm, skip_pools: Collection[str] = ()) -> None:
         """Create the disks, cloud-init seed and state files of *vm*, except in *skip_pools*."""
-        if vm.pool not in but:
+        if vm.pool not in skip_pools:
             await driver_for(self._pools, vm.pool).create_vm(vm.id)
         for disk in writable_disks(vm):
-            if disk.pool in but:
+            if disk.pool in skip_pools:
                 continue
             driver = driver_for(self._pools, disk.pool)
             if disk.image:
@@ -140,15 +141,15 @@ class Provisioner:
                 await driver.create_from_image(disk.file, image, disk.size_bytes)
             else:
                 await driver.create(disk.file, disk.size_bytes)
-        await create_files(self._pools, vm, but)
+        await create_files(self._pools, vm, skip_pools)
 
     async def _delete(self, context: TaskContext, arguments: DeleteTask) -> None:
-        if context.task.attempts > 1 and arguments.id not in self._inventory.machines:
+        if context.task.attempts > 1 and arguments.id not in self._inventory.vms:
             # The node stopped after removing the record but before finishing this task.
             await self._inventory.forget_dependency(arguments.id)
             await context.commit()
             return
-        vm = self._inventory.machine(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
         check_unprotected(vm, f"delete {vm.name}")
         if vm.id in self._power.guests and not arguments.force:
             raise VmConflictError(
@@ -156,29 +157,29 @@ class Provisioner:
                 why=f"{vm.name} was started while this task was queued",
                 remedy=f"stop the VM first, or run: novacron vm delete --force {vm.name}",
             )
-        await self._trash.available(pools_of_vm(vm))
-        await self._power.stop(vm, force=True, within=0)
+        await self._trash.require_pools(pools_of_vm(vm))
+        await self._power.stop(vm, force=True, timeout_seconds=0)
         # Too late to cancel: the VM would stay on record without its disks.
         with trio.CancelScope(shield=True):
-            kept = await self._trash.keep_entries(vm) if entries_of_vm(vm) else []
+            trashed = await self._trash.add_entries_of(vm) if entries_of_vm(vm) else []
             await self.remove_files(vm)
             await self._inventory.drop(vm.id)
             await self._inventory.forget_dependency(vm.id)
-            result = {"id": vm.id, "name": vm.name, "trash": [entry.summary() for entry in kept]}
-            await context.commit(ending(vm), result=result)
+            result = {"id": vm.id, "name": vm.name, "trash": [entry.summary() for entry in trashed]}
+            await context.commit(lifetime_record(vm), result=result)
 
-    async def remove_files(self, vm: Vm, but: Collection[str] = ()) -> None:
+    async def remove_files(self, vm: Vm, skip_pools: Collection[str] = ()) -> None:
         """Stop *vm* and delete its files, except those in *skip_pools*. The record remains.
 
         Raises VmError: one of its pools is unavailable; nothing was deleted.
         """
-        await self._power.stop(vm, force=True, within=0)
-        for pool in await self._trash.available(pools_of_vm(vm) - set(but)):
+        await self._power.stop(vm, force=True, timeout_seconds=0)
+        for pool in await self._trash.require_pools(pools_of_vm(vm) - set(skip_pools)):
             await driver_for(self._pools, pool.name).delete_vm(vm.id)
         # It may once have had a disk in any other pool. Skip new pools: a write would initialise
         # them.
         for pool in self._pools.all():
-            other = pool.name not in {*pools_of_vm(vm), *but}
+            other = pool.name not in {*pools_of_vm(vm), *skip_pools}
             if other and self._pools.status(pool).state == "available":
                 with contextlib.suppress(VmError):
                     await driver_for(self._pools, pool.name).delete_vm_if_empty(vm.id)

@@ -9,12 +9,9 @@ from typing import Final
 
 import trio
 
-from novacron.orchestration.tasks.queue import TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments, UndoStep
-from novacron.orchestration.tasks.rollback import Trashed
 from novacron.orchestration.vms.admission import Admission, Purpose
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.layers import Layers, MergeOverlays
+from novacron.orchestration.vms.overlays import MergeOverlays, Overlays
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.trash.entries import (
@@ -23,7 +20,10 @@ from novacron.orchestration.vms.trash.entries import (
     with_snapshot,
     without_snapshot,
 )
-from novacron.orchestration.vms.trash.store import TrashStore, announce, pools_of_vm
+from novacron.orchestration.vms.trash.store import TrashStore, log_trashed, pools_of_vm
+from novacron.tasks.queue import TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.rollback import Trashed
 from novacron.vm.devices import registry, state_files
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmCapacityError, VmError, VmNotFoundError
@@ -69,7 +69,7 @@ class Restores:
         power: Power,
         admission: Admission,
         tasks: Tasks,
-        layers: Layers,
+        overlays: Overlays,
         trash_store: TrashStore,
     ) -> None:
         self._inventory = inventory
@@ -78,7 +78,7 @@ class Restores:
         self._power = power
         self._admission = admission
         self._tasks = tasks
-        self._layers = layers
+        self._overlays = overlays
         self._trash = trash_store
         tasks.register(CleanUpTask, self._clean_up, despite_rollback=True)
         tasks.register_undo(UndoRestore, self._roll_back)
@@ -88,7 +88,7 @@ class Restores:
         memory = target.memory is not None
         try:
             await self._admission.admit(
-                as_it_was(vm, target),
+                vm_at_snapshot(vm, target),
                 Purpose.RESTORE,
                 runs=memory or vm.wanted == "running",
                 saved_memory=memory,
@@ -118,10 +118,10 @@ class Restores:
     async def run(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
         """Restore *vm* to *target* and commit the task. A restored trash entry is consumed."""
         await self.check(vm, target)
-        lower = as_it_was(vm, target).disks
+        lower = vm_at_snapshot(vm, target).disks
         context.progress("preparing disks")
-        upper = await self._layers.above(vm, lower)
-        restored = as_it_was(vm, target).model_copy(update={"disks": tuple(upper)})
+        upper = await self._overlays.name_overlays(vm, lower)
+        restored = vm_at_snapshot(vm, target).model_copy(update={"disks": tuple(upper)})
         undo = UndoRestore(
             id=vm.id,
             hardware=vm.hardware(),
@@ -131,14 +131,14 @@ class Restores:
             entry=new_id(),
         )
         await context.record_undo(undo)
-        await self._layers.make(lower, upper)
-        await self._power.stop(vm, force=True, within=0)
+        await self._overlays.create(lower, upper)
+        await self._power.stop(vm, force=True, timeout_seconds=0)
 
         copies = state_files.snapshot_copies(vm, undo.entry)
         await state_files.save(self._pools, vm, copies)
         entry = None
         if await self._has_changes(vm, target):
-            entry = displaced_state(vm, undo.entry, self._trash.mark("restore"))
+            entry = displaced_state(vm, undo.entry, self._trash.new_marker("restore"))
             entry = entry.model_copy(update={"state_files": copies})
         wanted = "running" if target.memory is not None else vm.wanted
         hardware = restored.hardware()
@@ -156,28 +156,28 @@ class Restores:
             unused += target.saved_files()
         if unused or not entry or target.displaced is not None:
             await self.clean_up_later(vm, [] if entry else _volumes(vm), unused)
-        made = [one for one in entries_of_vm(restored) if one.id == undo.entry]
+        trashed = [one for one in entries_of_vm(restored) if one.id == undo.entry]
         kept = {disk.id for disk in hardware.disks}
         result = {
             "id": vm.id,
             "name": vm.name,
             "snapshot": None if target.displaced else target.name,
             "removed_disks": [one.name for one in writable_disks(vm) if one.id not in kept],
-            "trash": [one.summary() for one in made],
+            "trash": [one.summary() for one in trashed],
         }
         await self._inventory.modify(
             vm.id,
             lambda now: without_snapshot(now, target.id) if target.displaced else now,
             partial(context.commit, result=result),
         )
-        for one in made:
-            announce(one)
+        for one in trashed:
+            log_trashed(one)
 
     async def _start(self, context: TaskContext, vm: Vm, target: Snapshot) -> None:
         if target.memory is not None:
             context.progress("loading saved memory")
             guest = await self._power.start(vm, incoming=True)
-            failure = partial(self._hypervisor.failure, vm.id)
+            failure = partial(self._hypervisor.last_error, vm.id)
             await saved_memory.load(guest, driver_for(self._pools, vm.pool), target.memory, failure)
         elif vm.wanted == "running":
             context.progress("starting the VM")
@@ -208,33 +208,33 @@ class Restores:
 
     async def _roll_back(self, undo: UndoRestore) -> Trashed:
         """Roll back a restore, booting the VM afresh if the restore stopped it."""
-        vm = self._inventory.machines.get(undo.id)
+        vm = self._inventory.vms.get(undo.id)
         if vm is None:
             return None
-        await self._trash.available(pools_of_vm(vm))
+        await self._trash.require_pools(pools_of_vm(vm))
         known = {snapshot.id for snapshot in vm.snapshots}
         earlier = _volumes(undo.hardware)
         # A purge can run while this rollback is pending, and may have deleted the earlier state.
-        whole = all([await driver_for(self._pools, pool).exists(name) for pool, name in earlier])
-        if whole and set(_volumes(vm)) == set(undo.made):
-            vm = await self._swap_back(vm, undo)
+        intact = all([await driver_for(self._pools, pool).exists(name) for pool, name in earlier])
+        if intact and set(_volumes(vm)) == set(undo.made):
+            vm = await self._revert_record(vm, undo)
         if set(_volumes(vm)) != set(earlier):
             # The VM has changed since, so nothing of it belongs to this task any more.
             return None
         if vm.id not in self._power.guests and undo.entry:
             copies = state_files.snapshot_copies(vm, undo.entry)
-            await state_files.move_back(self._pools, vm, copies)
+            await state_files.restore_by_rename(self._pools, vm, copies)
         await self.clean_up_later(vm, undo.made)
         if vm.wanted == "running" and vm.id not in self._power.guests:
             await self._tasks.enqueue(StartTask(id=vm.id), vm.name, holds=[vm.id], resumes=True)
         return [entry.summary() for entry in entries_of_vm(vm) if entry.id not in known]
 
-    async def _swap_back(self, vm: Vm, undo: UndoRestore) -> Vm:
-        await self._power.stop(vm, force=True, within=0)
+    async def _revert_record(self, vm: Vm, undo: UndoRestore) -> Vm:
+        await self._power.stop(vm, force=True, timeout_seconds=0)
         entry = None
         # The restored guest may have run for a long time if the node was killed mid-task.
         if await self._trash.any_written(writable_disks(vm)):
-            entry = displaced_state(vm, new_id(), self._trash.mark("rollback"))
+            entry = displaced_state(vm, new_id(), self._trash.new_marker("rollback"))
             copies = state_files.snapshot_copies(vm, entry.id)
             with contextlib.suppress(VmError):  # a rollback must also work in a full pool
                 await state_files.save(self._pools, vm, copies)
@@ -247,16 +247,16 @@ class Restores:
 
         vm = await self._inventory.modify(vm.id, swap)
         if entry is not None:
-            announce(entries_of_vm(vm)[-1])
+            log_trashed(entries_of_vm(vm)[-1])
         return vm
 
     # --- Cleaning up -----------------------------------------------------------------------------
 
     async def clean_up_later(
-        self, vm: Vm, gone: Iterable[tuple[str, str]] = (), files: Iterable[str] = ()
+        self, vm: Vm, discarded: Iterable[tuple[str, str]] = (), files: Iterable[str] = ()
     ) -> None:
         """Queue a :class:`CleanUpTask` behind the task that holds *vm*."""
-        arguments = CleanUpTask(id=vm.id, gone=tuple(gone), files=tuple(files))
+        arguments = CleanUpTask(id=vm.id, gone=tuple(discarded), files=tuple(files))
         with trio.CancelScope(shield=True):
             await self._tasks.enqueue(arguments, vm.name, holds=[vm.id], resumes=True)
 
@@ -273,17 +273,17 @@ class Restores:
         await context.commit()
 
     async def _delete_unused(self, context: TaskContext, arguments: CleanUpTask) -> None:
-        vm = self._inventory.machines.get(arguments.id)
+        vm = self._inventory.vms.get(arguments.id)
         # A pending rollback needs the copies of the state files.
         if vm is not None and self._tasks.pending_rollback(vm.id) is None:
-            await self._trash.available([vm.pool])
+            await self._trash.require_pools([vm.pool])
             needed = {file for snapshot in vm.snapshots for file in snapshot.saved_files()}
             for file in set(arguments.files) - needed:
                 await driver_for(self._pools, vm.pool).delete(file)
-            await self._layers.tidy(vm.id, arguments.gone, context)
+            await self._overlays.consolidate(vm.id, arguments.gone, context)
 
 
-def as_it_was(vm: Vm, snapshot: Snapshot) -> Vm:
+def vm_at_snapshot(vm: Vm, snapshot: Snapshot) -> Vm:
     """Return *vm* with the hardware and read-only disks of *snapshot*, and its current ports."""
     hardware = snapshot.hardware or vm.hardware()
     ports = {nic.id: nic.publish for nic in vm.nics}

@@ -14,10 +14,8 @@ from novacron.orchestration.requests import (
     EditVm,
     OfVm,
 )
-from novacron.orchestration.tasks.queue import Task, Tasks
-from novacron.orchestration.tasks.rollback import describe_pending
 from novacron.orchestration.vms.admission import Admission, Purpose
-from novacron.orchestration.vms.blueprint import describe, edited, needs_restart
+from novacron.orchestration.vms.blueprint import apply_edit, build_vm, needs_restart
 from novacron.orchestration.vms.clones import Clones
 from novacron.orchestration.vms.cpu_model import checked_cpu_model
 from novacron.orchestration.vms.disks import Disks
@@ -32,21 +30,23 @@ from novacron.orchestration.vms.protection import check_unprotected
 from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.orchestration.vms.snapshots import Snapshots
 from novacron.orchestration.vms.views import details, summary
+from novacron.tasks.queue import Task, Tasks
+from novacron.tasks.rollback import describe_pending
 from novacron.vm.errors import (
     VmConflictError,
 )
-from novacron.vm.hypervisor import START_DEADLINE, Hypervisor
+from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
 from novacron.vm.live import hot_plug
 from novacron.vm.spec import Vm
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 
-class _ChangedMeanwhileError(Exception):
+class _ConcurrentEditError(Exception):
     """The VM changed while an edit was being checked, so the edit must be retried."""
 
 
-class Machines:
+class VmService:
     """The API-facing operations on this node's VMs."""
 
     def __init__(
@@ -78,7 +78,7 @@ class Machines:
         self._tasks = tasks
         self._provisioner = provisioner
         # Each takes a request and its caller, and returns the task.
-        self.snapshot = snapshots.take
+        self.snapshot = snapshots.create
         self.restore = snapshots.restore
         self.delete_snapshot = snapshots.delete
         self.clone = clones.clone
@@ -101,16 +101,15 @@ class Machines:
 
     def list(self) -> Sequence[JsonObject]:
         """List all VMs by name. Queries no QEMU, so a hung VM does not block the list."""
-        return self.listed(self._inventory.machines.values())
+        return self.summarize(self._inventory.vms.values())
 
-    def listed(self, vms: Iterable[Vm]) -> Sequence[JsonObject]:
+    def summarize(self, vms: Iterable[Vm]) -> Sequence[JsonObject]:
         """Return the list entries of *vms*, sorted by name."""
         busy = self._tasks.all_busy()
         accelerator = self._hypervisor.accelerator_name
         return [
-            summary(machine, self._power, busy.get(machine.id, ""), accelerator)
-            | self._in_cluster(machine)
-            for machine in sorted(vms, key=lambda machine: machine.name.lower())
+            summary(vm, self._power, busy.get(vm.id, ""), accelerator) | self._cluster_fields(vm)
+            for vm in sorted(vms, key=lambda vm: vm.name.lower())
         ]
 
     def has(self, reference: str) -> bool:
@@ -119,51 +118,51 @@ class Machines:
 
     async def view(self, reference: str) -> JsonObject:
         """Return the details of one VM, with its disks, NICs and snapshots."""
-        machine = self._inventory.machine(reference)
-        guest = self._power.guests.get(machine.id)
+        vm = self._inventory.find_vm(reference)
+        guest = self._power.guests.get(vm.id)
         used = {
             disk.id: await driver_for(self._pools, disk.pool).used_bytes(
                 [disk.file] if disk.file else []
             )
-            for disk in machine.disks
+            for disk in vm.disks
         }
-        copied_at = (self._fence.replica(machine) or {}).get("copied_at")
+        copied_at = (self._fence.replica(vm) or {}).get("copied_at")
         return {
             **summary(
-                machine,
+                vm,
                 self._power,
-                self._tasks.all_busy().get(machine.id, ""),
+                self._tasks.all_busy().get(vm.id, ""),
                 self._hypervisor.accelerator_name,
             ),
-            **details(machine, guest, used, str(self._hypervisor.directory(machine.id))),
-            **self._in_cluster(machine),
+            **details(vm, guest, used, str(self._hypervisor.directory(vm.id))),
+            **self._cluster_fields(vm),
             "possible_loss_seconds": copied_at and max(0.0, time.time() - copied_at),
         }
 
-    def _in_cluster(self, machine: Vm) -> JsonObject:
-        pending = self._tasks.pending_rollback(machine.id)
+    def _cluster_fields(self, vm: Vm) -> JsonObject:
+        pending = self._tasks.pending_rollback(vm.id)
         return {
             **self._node,
             "pending_rollback": describe_pending(pending) if pending else "",
-            "exposed": self._fence.exposed(machine),
-            "replica": self._fence.replica(machine),
+            "exposed": self._fence.exposed(vm),
+            "replica": self._fence.replica(vm),
         }
 
     # --- Changes ------------ ---------------------------------------------------------------------
 
-    async def create(self, wanted: CreateVm, caller: str, machine_type: str = "") -> Task:
+    async def create(self, request: CreateVm, caller: str, machine_type: str = "") -> Task:
         """Validate a create request and queue its task. *machine_type* defaults to the newest.
 
         Raises VmError: the request is refused; nothing was created.
         """
-        self.check_new(wanted.name)
-        facts = await self._hypervisor.facts()
-        if wanted.cpu_model is not None:
-            model = await checked_cpu_model(self._hypervisor, wanted.cpu_model)
-            wanted = wanted.model_copy(update={"cpu_model": model})
-        machine = describe(wanted, self._inventory, machine_type or facts.qemu.machine_type)
-        await self._admission.admit(machine, Purpose.CREATE, runs=wanted.start)
-        return await self._provisioner.create(machine, start=wanted.start, caller=caller)
+        self.check_new(request.name)
+        facts = await self._hypervisor.capabilities()
+        if request.cpu_model is not None:
+            model = await checked_cpu_model(self._hypervisor, request.cpu_model)
+            request = request.model_copy(update={"cpu_model": model})
+        vm = build_vm(request, self._inventory, machine_type or facts.qemu.machine_type)
+        await self._admission.admit(vm, Purpose.CREATE, runs=request.start)
+        return await self._provisioner.create(vm, start=request.start, caller=caller)
 
     async def check_name(self, name: str) -> None:
         """Raise VmConflictError if a VM on any node has this name."""
@@ -173,47 +172,49 @@ class Machines:
         """Raise VmConflictError if the node is cordoned or the VM name is taken."""
         self._admission.check_new(name)
 
-    async def delete(self, wanted: DeleteVm, caller: str) -> Task:
-        machine = self._inventory.machine(wanted.vm)
-        check_unprotected(machine, f"delete {machine.name}")
-        if machine.id in self._power.guests and not wanted.force:
+    async def delete(self, request: DeleteVm, caller: str) -> Task:
+        vm = self._inventory.find_vm(request.vm)
+        check_unprotected(vm, f"delete {vm.name}")
+        if vm.id in self._power.guests and not request.force:
             raise VmConflictError(
-                f"{machine.name} is running",
-                remedy=f"stop the VM first, or force the deletion: novacron vm delete --force {machine.name}",
+                f"{vm.name} is running",
+                remedy=f"stop the VM first, or force the deletion: novacron vm delete --force {vm.name}",
             )
-        return await self._provisioner.delete(machine, caller=caller, force=wanted.force)
+        return await self._provisioner.delete(vm, caller=caller, force=request.force)
 
     async def edit(self, request: EditVm) -> JsonObject:
         """Change a VM's spec and return its details. Raises VmError, with nothing changed."""
-        id = self._inventory.machine(request.vm).id
+        id = self._inventory.find_vm(request.vm).id
         if request.cpu_model is not None:
             model = await checked_cpu_model(self._hypervisor, request.cpu_model)
             request = request.model_copy(update={"cpu_model": model})
         while True:
-            before = self._inventory.machine(id)
+            before = self._inventory.find_vm(id)
             self._check_idle(before)
-            after = edited(before, request, self._inventory)
+            after = apply_edit(before, request, self._inventory)
             await self._admission.admit(after, Purpose.EDIT, before=before)
             if request.eject and (guest := self._power.guests.get(id)) is not None:
-                await guest.reached(START_DEADLINE)
+                await guest.wait_connected(START_TIMEOUT_SECONDS)
                 await hot_plug.eject(self._hypervisor, guest, before)
-            with contextlib.suppress(_ChangedMeanwhileError):
+            with contextlib.suppress(_ConcurrentEditError):
                 async with self._admission.names.reserving(after.name, id):
-                    await self._inventory.modify(id, partial(self._replace, before, after))
+                    await self._inventory.modify(
+                        id, partial(self._apply_if_unchanged, before, after)
+                    )
                 break
-        saved = self._inventory.machine(id)
+        saved = self._inventory.find_vm(id)
         # A start that began during the write has read the old spec.
         if needs_restart(before, after) and self._tasks.busy(id) and not saved.restart_needed:
             saved = await self._inventory.update(id, restart_needed=True)
         if saved.name != before.name:
-            self._power.renamed(id, saved.name)
+            self._power.rename_guest(id, saved.name)
         await self._fence.share(saved)
         return await self.view(id)
 
-    def _replace(self, before: Vm, after: Vm, current: Vm) -> Vm:
+    def _apply_if_unchanged(self, before: Vm, after: Vm, current: Vm) -> Vm:
         """Return the edited VM, provided that the record has not changed since admission."""
         if current != before:
-            raise _ChangedMeanwhileError
+            raise _ConcurrentEditError
         self._check_idle(current)
         if current.id in self._power.guests and needs_restart(before, after):
             return after.model_copy(update={"restart_needed": True})
@@ -227,10 +228,10 @@ class Machines:
         await self._commands.resume(request)
         return await self.view(request.vm)
 
-    def _check_idle(self, machine: Vm) -> None:
-        if busy := self._tasks.busy(machine.id):
+    def _check_idle(self, vm: Vm) -> None:
+        if busy := self._tasks.busy(vm.id):
             raise VmConflictError(
-                f"cannot change {machine.name} now",
+                f"cannot change {vm.name} now",
                 why=f"the VM is busy with a task ({busy})",
                 remedy="wait for the task, or cancel it: novacron task list",
             )

@@ -9,27 +9,28 @@ from functools import partial
 import trio
 
 from novacron.component import JsonObject
-from novacron.orchestration.references import find
 from novacron.orchestration.requests import DeleteSnapshot, RestoreSnapshot, TakeSnapshot
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments, UndoStep
 from novacron.orchestration.vms.inventory import Inventory
-from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.overlays import Overlays
 from novacron.orchestration.vms.power import Power
-from novacron.orchestration.vms.restores import Restores, as_it_was
+from novacron.orchestration.vms.restores import Restores, vm_at_snapshot
 from novacron.orchestration.vms.trash.entries import with_snapshot, without_snapshot
 from novacron.orchestration.vms.trash.store import pools_of_vm
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.tasks.references import find
 from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.live import live_layers, saved_memory
+from novacron.vm.live import overlays as live_layers
+from novacron.vm.live import saved_memory
 from novacron.vm.spec import Snapshot, Vm, new_id
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
-__all__ = ["Snapshots", "as_it_was"]
+__all__ = ["Snapshots", "vm_at_snapshot"]
 
 log = logging.getLogger("novacron.vm")
 
@@ -72,7 +73,7 @@ class Snapshots:
         hypervisor: Hypervisor,
         power: Power,
         tasks: Tasks,
-        layers: Layers,
+        overlays: Overlays,
         restores: Restores,
     ) -> None:
         self._inventory = inventory
@@ -80,9 +81,9 @@ class Snapshots:
         self._hypervisor = hypervisor
         self._power = power
         self._tasks = tasks
-        self._layers = layers
+        self._overlays = overlays
         self._restores = restores
-        tasks.register(SnapshotTask, self._take)
+        tasks.register(SnapshotTask, self._create)
         tasks.register(RestoreTask, self._restore)
         tasks.register(DeleteSnapshotTask, self._delete, despite_rollback=True)
         tasks.register_undo(RemoveFile, self._remove_file, safe_later=True)
@@ -99,26 +100,26 @@ class Snapshots:
 
     # --- Creating --------------------------------------------------------------------------------
 
-    async def take(self, request: TakeSnapshot, caller: str) -> Task:
+    async def create(self, request: TakeSnapshot, caller: str) -> Task:
         """Queue a task that creates a snapshot, with memory if requested. Raises VmError."""
-        vm = self._inventory.machine(request.vm)
+        vm = self._inventory.find_vm(request.vm)
         arguments = SnapshotTask(
             id=vm.id,
             snapshot=new_id(),
             name=request.name,
             memory=request.memory,
         )
-        await self._check_take(vm, arguments)
+        await self._check_create(vm, arguments)
         return await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])
 
-    async def _check_take(self, vm: Vm, arguments: SnapshotTask) -> None:
+    async def _check_create(self, vm: Vm, arguments: SnapshotTask) -> None:
         for snapshot in vm.visible_snapshots():
             if snapshot.name.lower() == arguments.name.lower():
                 raise VmConflictError(
                     f"{vm.name} already has a snapshot named {snapshot.name}",
                     remedy=f"choose another name, or delete the snapshot: novacron vm snapshots {vm.name} --delete {snapshot.name}",
                 )
-        self._layers.check_snapshot_limit(vm)
+        self._overlays.check_snapshot_limit(vm)
         memory = arguments.memory and vm.id in self._power.guests
         if not memory and not writable_disks(vm):
             raise VmConflictError(
@@ -126,12 +127,12 @@ class Snapshots:
                 why=f"{vm.name} has no disk, and only a running VM has memory to save",
             )
         pool = self._pools.get(vm.pool)
-        await self._pools.require(pool, vm.memory_bytes if memory else 0, "a snapshot")
+        await self._pools.require_space(pool, vm.memory_bytes if memory else 0, "a snapshot")
 
-    async def _take(self, context: TaskContext, arguments: SnapshotTask) -> None:
-        guest = await self._layers.guest(arguments.id)
-        vm = self._inventory.machine(arguments.id)
-        await self._check_take(vm, arguments)
+    async def _create(self, context: TaskContext, arguments: SnapshotTask) -> None:
+        guest = await self._overlays.reconciled_guest(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
+        await self._check_create(vm, arguments)
         with_memory = guest is not None and arguments.memory
         snapshot = Snapshot(
             id=arguments.snapshot,
@@ -145,11 +146,11 @@ class Snapshots:
         for file in snapshot.saved_files():
             await context.record_undo(RemoveFile(pool=vm.pool, file=file))
         context.progress("preparing disks")
-        overlays = await self._layers.prepare(context, vm)
+        overlays = await self._overlays.prepare(context, vm)
 
         async def capture() -> None:
             if guest is not None:
-                await live_layers.put_on(guest, overlays)
+                await live_layers.switch_overlays(guest, overlays)
             await state_files.save(self._pools, vm, snapshot.state_files)
 
         if guest is None:
@@ -189,7 +190,7 @@ class Snapshots:
 
     async def restore(self, request: RestoreSnapshot, caller: str) -> Task:
         """Queue a task that restores a snapshot; later writes go to the trash. Raises VmError."""
-        vm = self._inventory.machine(request.vm)
+        vm = self._inventory.find_vm(request.vm)
         snapshot = self.find(vm, request.snapshot)
         _check_not_temporary(vm, snapshot, "restore")
         await self._restores.check(vm, snapshot)
@@ -199,17 +200,17 @@ class Snapshots:
         )
 
     async def _restore(self, context: TaskContext, arguments: RestoreTask) -> None:
-        vm = self._inventory.machine(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
         snapshot = next((one for one in vm.snapshots if one.id == arguments.snapshot), None)
         if snapshot is None:
-            raise _deleted_meanwhile(vm, "restore")
+            raise _snapshot_deleted_error(vm, "restore")
         await self._restores.run(context, vm, snapshot)
 
     # --- Deleting --------------------------------------------------------------------------------
 
     async def delete(self, request: DeleteSnapshot, caller: str) -> Task:
         """Queue a task that deletes a snapshot and merges its overlays while the VM runs."""
-        vm = self._inventory.machine(request.vm)
+        vm = self._inventory.find_vm(request.vm)
         snapshot = self.find(vm, request.snapshot)
         _check_not_temporary(vm, snapshot, "delete")
         arguments = DeleteSnapshotTask(
@@ -220,14 +221,14 @@ class Snapshots:
         )
 
     async def _delete(self, context: TaskContext, arguments: DeleteSnapshotTask) -> None:
-        vm = self._inventory.machine(arguments.id)
+        vm = self._inventory.find_vm(arguments.id)
         resumed = context.task.attempts > 1
         if not resumed and all(one.id != arguments.snapshot for one in vm.snapshots):
-            raise _deleted_meanwhile(vm, "delete")
+            raise _snapshot_deleted_error(vm, "delete")
         await self.remove(context, vm, arguments.snapshot, arguments.gone)
 
     async def remove(
-        self, context: TaskContext, vm: Vm, snapshot_id: str, gone: Iterable[tuple[str, str]]
+        self, context: TaskContext, vm: Vm, snapshot_id: str, discarded: Iterable[tuple[str, str]]
     ) -> None:
         """Delete a snapshot or trash entry of *vm* with its volumes, and commit the task.
 
@@ -241,21 +242,21 @@ class Snapshots:
         files += state_files.snapshot_copies(vm, snapshot_id).values()
         # A merge may have renamed its volumes since the task was submitted.
         current = [_volumes_of(vm, one) for one in vm.snapshots if one.id == snapshot_id]
-        gone = list(current[0] if current else gone)
+        discarded = list(current[0] if current else discarded)
         await self._inventory.modify(vm.id, lambda now: without_snapshot(now, snapshot_id))
         try:
             for file in files:
                 await self._remove_file(RemoveFile(pool=vm.pool, file=file))
-            if postponed := await self._layers.tidy(vm.id, gone, context):
+            if postponed := await self._overlays.consolidate(vm.id, discarded, context):
                 result["warning"] = f"the snapshot's space will be freed later: {postponed}"
         except VmError as exc:
             log.warning("cannot merge overlays now: %s", exc, extra={"vm": vm.name})
             result["warning"] = f"the snapshot's space is not freed yet: {exc}"
-            await self._restores.clean_up_later(vm, gone, files)
+            await self._restores.clean_up_later(vm, discarded, files)
         except trio.Cancelled:
             if context.cancelled:
                 with trio.CancelScope(shield=True):
-                    await self._restores.clean_up_later(vm, gone, files)
+                    await self._restores.clean_up_later(vm, discarded, files)
                     late = "the snapshot was deleted before the cancellation; a new task frees its space"
                     await context.commit(result=result | {"warning": late})
             raise
@@ -264,7 +265,7 @@ class Snapshots:
 
 def _volumes_of(vm: Vm, snapshot: Snapshot) -> tuple[tuple[str, str], ...]:
     """Return the (pool, name) of each volume that holds a disk of *snapshot*."""
-    return tuple((disk.pool, disk.file) for disk in writable_disks(as_it_was(vm, snapshot)))
+    return tuple((disk.pool, disk.file) for disk in writable_disks(vm_at_snapshot(vm, snapshot)))
 
 
 def _check_not_temporary(vm: Vm, snapshot: Snapshot, verb: str) -> None:
@@ -276,7 +277,7 @@ def _check_not_temporary(vm: Vm, snapshot: Snapshot, verb: str) -> None:
         )
 
 
-def _deleted_meanwhile(vm: Vm, verb: str) -> VmNotFoundError:
+def _snapshot_deleted_error(vm: Vm, verb: str) -> VmNotFoundError:
     return VmNotFoundError(
         f"cannot {verb} the snapshot of {vm.name}",
         why="an earlier task deleted the snapshot",

@@ -11,7 +11,7 @@ from novacron.vm.qemu.guest import Guest
 from novacron.vm.settings import SETTINGS
 from novacron.vm.spec import Vm
 
-_DOING = {
+_STATE_BY_TASK = {
     "vm.create": "creating",
     "vm.clone": "creating",
     "vm.import": "creating",
@@ -22,37 +22,37 @@ _DOING = {
 """The state shown for a stopped VM while a task works on it."""
 
 
-def summary(machine: Vm, power: Power, busy: str, accelerator: str) -> JsonObject:
+def summary(vm: Vm, power: Power, busy: str, accelerator: str) -> JsonObject:
     """Return the fields of a VM that appear in a list."""
-    guest = power.guests.get(machine.id)
+    guest = power.guests.get(vm.id)
     started = guest.started_at if guest else None
-    taken = machine.last_takeover()
+    taken = vm.last_takeover()
     return {
-        "id": machine.id,
-        "name": machine.name,
-        "state": guest.state if guest else _DOING.get(busy, "stopped"),
-        "why": guest.why if guest else power.waiting.get(machine.id, ""),
-        "image": machine.image,
+        "id": vm.id,
+        "name": vm.name,
+        "state": guest.state if guest else _STATE_BY_TASK.get(busy, "stopped"),
+        "why": guest.why if guest else power.waiting.get(vm.id, ""),
+        "image": vm.image,
         "addresses": list(guest.addresses) if guest else [],
-        "publish": [port.model_dump() for port in machine.published_ports()],
+        "publish": [port.model_dump() for port in vm.published_ports()],
         "uptime_seconds": None if started is None else max(0.0, time.time() - started),
         "started_at": started,
         "pid": guest.process.pid if guest else None,
         "accelerator": accelerator if guest else None,
-        "wanted": machine.wanted,
-        "restart_needed": machine.restart_needed and guest is not None,
-        **_settings(machine, listed=True),
-        "replicate_seconds": machine.replicate_seconds or None,
+        "wanted": vm.wanted,
+        "restart_needed": vm.restart_needed and guest is not None,
+        **_settings(vm, listed=True),
+        "replicate_seconds": vm.replicate_seconds or None,
         "taken_from": taken.node_name if taken else None,
         "taken_at": taken.at if taken else None,
         "taken_replica_at": taken.replica_at if taken else None,
-        "created_at": machine.created_at,
-        "restarts": power.restarts.get(machine.id, 0),
-        "last_exit": power.last_exit.get(machine.id),
+        "created_at": vm.created_at,
+        "restarts": power.restarts.get(vm.id, 0),
+        "last_exit": power.last_exit.get(vm.id),
     }
 
 
-def details(machine: Vm, guest: Guest | None, used: dict[str, int], directory: str) -> JsonObject:
+def details(vm: Vm, guest: Guest | None, used: dict[str, int], directory: str) -> JsonObject:
     """Return the extra fields of a VM's detail view. *used*: allocated bytes by disk id."""
     return {
         "disks": [
@@ -65,27 +65,27 @@ def details(machine: Vm, guest: Guest | None, used: dict[str, int], directory: s
                 "format": disk.format,
                 "image": disk.image,
             }
-            for disk in machine.disks
+            for disk in vm.disks
         ],
-        "nics": [{"kind": nic.kind, "bridge": nic.bridge, "mac": nic.mac} for nic in machine.nics],
+        "nics": [{"kind": nic.kind, "bridge": nic.bridge, "mac": nic.mac} for nic in vm.nics],
         "snapshots": [
             {
                 "name": snapshot.name,
                 "created_at": snapshot.created_at,
                 "memory": snapshot.memory is not None,
                 "size_bytes": snapshot.memory_bytes,
-                "current": snapshot.id == machine.current,
+                "current": snapshot.id == vm.current,
             }
-            for snapshot in machine.visible_snapshots()
+            for snapshot in vm.visible_snapshots()
         ],
-        **_settings(machine, listed=False),
-        "machine_type": machine.machine_type,
-        "kernel": machine.kernel,
-        "initrd": machine.initrd,
+        **_settings(vm, listed=False),
+        "machine_type": vm.machine_type,
+        "kernel": vm.kernel,
+        "initrd": vm.initrd,
         "console_log": f"{directory}/{CONSOLE_LOG}",
         "sockets": {
             "monitor": f"{directory}/{OPERATORS_MONITOR}" if guest else None,
-            "screen": f"{directory}/{SCREEN}" if guest and machine.display == "vnc" else None,
+            "screen": f"{directory}/{SCREEN}" if guest and vm.display == "vnc" else None,
         },
     }
 

@@ -1,6 +1,6 @@
 """Role-based authorization: :func:`decide` checks the role that :data:`RULES` requires.
 
-``api/rest/gate.py`` calls it for every REST, gRPC and WebSocket call, and
+``api/gate.py`` calls it for every REST, gRPC and WebSocket call, and
 ``network/authorization.py`` for every peer request. A forwarded call is checked again by the node
 that handles it.
 
@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 
 from novacron.record import Record
-from novacron.security.access.resources import is_narrowed, matches
+from novacron.security.access.resources import is_restricted, matches
 from novacron.security.access.roles import Principal, Role
 
 
@@ -242,13 +242,13 @@ def decide(
             f"no rule allows {action}",
             "list the available actions with `novacron access list`",
         )
-    by_role = _by_role(principal.role, action, rule)
-    if not by_role.allowed or not is_narrowed(principal.resources):
+    by_role = _check_role(principal.role, action, rule)
+    if not by_role.allowed or not is_restricted(principal.resources):
         return by_role
-    return _by_resource(principal.resources, action, rule, resources, by_role)
+    return _check_resources(principal.resources, action, rule, resources, by_role)
 
 
-def _by_role(role: Role, action: str, rule: Rule) -> Decision:
+def _check_role(role: Role, action: str, rule: Rule) -> Decision:
     allowed = rule.node if role is Role.NODE else rule.role is not None and role.allows(rule.role)
     if allowed:
         return Decision(True, action, f"{action} is allowed for the role {role}", "")
@@ -260,7 +260,7 @@ def _by_role(role: Role, action: str, rule: Rule) -> Decision:
     return Decision(False, action, f"{action} is not allowed for the role {role.value}", remedy)
 
 
-def _by_resource(
+def _check_resources(
     patterns: Collection[str],
     action: str,
     rule: Rule,
@@ -275,7 +275,7 @@ def _by_resource(
         return Decision(
             False, action, f"{narrowed}, but {action} applies to the whole node", remedy
         )
-    kinds = [kind for kind in rule.resources if is_narrowed(tuple(patterns), kind)]
+    kinds = [kind for kind in rule.resources if is_restricted(tuple(patterns), kind)]
     if not kinds:
         of = " or ".join(rule.resources)
         return Decision(False, action, f"{narrowed}, but {action} applies to a {of}", remedy)

@@ -12,10 +12,10 @@ from collections.abc import Iterable, Sequence
 
 from novacron.security.errors import TokenInvalidError
 
-EVERYTHING: tuple[str, ...] = ("*",)
-MOST_PATTERNS = 32
+UNRESTRICTED: tuple[str, ...] = ("*",)
+MAX_PATTERNS = 32
 """Per token. Each pattern is compared with each resource of a call."""
-LONGEST_PATTERN = 512
+MAX_PATTERN_LENGTH = 512
 
 _TENANT = re.compile(r"[A-Za-z0-9._-]{1,64}|[A-Za-z0-9._-]{0,63}\*")
 
@@ -33,7 +33,7 @@ def directory(path: str) -> str:
     return f"directory:{posixpath.normpath('/' + path.lstrip('/'))}"
 
 
-def is_narrowed(patterns: Sequence[str], kind: str = "") -> bool:
+def is_restricted(patterns: Sequence[str], kind: str = "") -> bool:
     """Return whether *patterns* restrict access, optionally for one resource *kind*."""
     if "*" in patterns:
         return False
@@ -59,46 +59,52 @@ def check_patterns(patterns: Iterable[str]) -> tuple[str, ...]:
     Raises:
       TokenInvalidError: A pattern is invalid, or there are too many.
     """
-    kept = sorted({_checked(pattern) for pattern in patterns})
-    if not kept:
-        raise _invalid("the resource list is empty", "specify a resource, or omit the list")
-    if len(kept) > MOST_PATTERNS:
-        raise _invalid(
-            f"{len(kept)} resources given, but the limit is {MOST_PATTERNS}",
+    unique = sorted({_normalize_pattern(pattern) for pattern in patterns})
+    if not unique:
+        raise _invalid_token_error(
+            "the resource list is empty", "specify a resource, or omit the list"
+        )
+    if len(unique) > MAX_PATTERNS:
+        raise _invalid_token_error(
+            f"{len(unique)} resources given, but the limit is {MAX_PATTERNS}",
             "specify a parent directory, or a prefix ending in *",
         )
-    return EVERYTHING if "*" in kept else tuple(kept)
+    return UNRESTRICTED if "*" in unique else tuple(unique)
 
 
-def _checked(pattern: str) -> str:
+def _normalize_pattern(pattern: str) -> str:
     kind, _, name = pattern.partition(":")
     if pattern == "*":
         return pattern
-    if len(pattern) > LONGEST_PATTERN or not pattern.isprintable():
-        raise _invalid(
-            f"a resource must be at most {LONGEST_PATTERN} printable characters", "shorten it"
+    if len(pattern) > MAX_PATTERN_LENGTH or not pattern.isprintable():
+        raise _invalid_token_error(
+            f"a resource must be at most {MAX_PATTERN_LENGTH} printable characters", "shorten it"
         )
     if kind == "tenant":
         if _TENANT.fullmatch(name) is None:
-            raise _invalid(
+            raise _invalid_token_error(
                 f"invalid tenant name {name[:80]!r}",
                 "use 1 to 64 of A-Z a-z 0-9 . _ -, with a trailing * to match a prefix",
             )
         return pattern
     if kind == "directory":
         if not name.startswith("/"):
-            raise _invalid(f"the directory {name[:80]!r} is not absolute", "start the path with /")
+            raise _invalid_token_error(
+                f"the directory {name[:80]!r} is not absolute", "start the path with /"
+            )
         if ".." in name.split("/"):
-            raise _invalid(f"the directory {name[:80]!r} contains ..", "use the resolved path")
+            raise _invalid_token_error(
+                f"the directory {name[:80]!r} contains ..", "use the resolved path"
+            )
         if name.endswith("*"):
             parent, _, start = name[:-1].rpartition("/")
             return f"{directory(parent).rstrip('/')}/{start}*"
         return directory(name)
-    raise _invalid(
+    raise _invalid_token_error(
         f"unknown resource kind in {pattern[:80]!r}",
         "use tenant:NAME, directory:/PATH, or * for everything",
     )
 
 
-def _invalid(why: str, remedy: str) -> TokenInvalidError:
+def _invalid_token_error(why: str, remedy: str) -> TokenInvalidError:
     return TokenInvalidError("cannot create the token", why=why, remedy=remedy)

@@ -5,8 +5,8 @@ stretching is unnecessary for random secrets. The prefix lets secret scanners de
 and identifies the store:
 
 ``nct``  node tokens, in a file (:mod:`novacron.security.access.tokens`)
-``ncc``  cluster tokens, in the shared database (:mod:`novacron.cluster.tokens`)
-``ncs``  cluster tokens, in the cluster state (:mod:`novacron.cluster.state_tokens`)
+``ncc``  cluster tokens, in the shared database (:mod:`novacron.cluster.tokens.component`)
+``ncs``  cluster tokens, in the cluster state (:mod:`novacron.cluster.tokens.state_tokens`)
 ``ncj``  join tokens, in a file (:mod:`novacron.security.pki.join_tokens`)
 """
 
@@ -22,7 +22,7 @@ from typing import Any, Literal
 from novacron import documents
 from novacron.observe import Counter
 from novacron.record import Record
-from novacron.security.access.resources import EVERYTHING, check_patterns
+from novacron.security.access.resources import UNRESTRICTED, check_patterns
 from novacron.security.access.roles import Principal, Role
 from novacron.security.errors import TokenInvalidError, TokenLimitError, TokenNotFoundError
 from novacron.security.keys.references import register_token
@@ -31,18 +31,20 @@ PREFIX = "nct"
 CLUSTER_PREFIX = "ncc"
 STATE_PREFIX = "ncs"
 JOIN_PREFIX = "ncj"
-KEEP_DEAD = 30 * 86400.0
+RETENTION_SECONDS = 30 * 86400.0
 """How long an expired or revoked token stays listed."""
-LONGEST_NAME = 64
-NAME = rf"[^\x00-\x1f\x7f-\x9f\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]{{1,{LONGEST_NAME}}}"
+MAX_NAME_LENGTH = 64
+NAME_PATTERN = (
+    rf"[^\x00-\x1f\x7f-\x9f\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]{{1,{MAX_NAME_LENGTH}}}"
+)
 """Excludes control, invisible and bidirectional override characters."""
-LONGEST_SECRET = 256
-FORMER_LIMIT = 4
+MAX_SECRET_LENGTH = 256
+MAX_FORMER_SECRETS = 4
 """Replaced secrets still accepted per token. More suggests a script rotating in a loop."""
-LONGEST_TTL = 3650 * 86400.0
-LONGEST_GRACE = 30 * 86400.0
+MAX_TTL_SECONDS = 3650 * 86400.0
+MAX_GRACE_SECONDS = 30 * 86400.0
 
-Former = tuple[bytes, float]
+FormerSecret = tuple[bytes, float]
 """The hash of a replaced secret, and the end of its grace period."""
 
 
@@ -56,13 +58,13 @@ class Token(Record):
     created: float
     expires: float | None
     revoked: float | None = None
-    resources: tuple[str, ...] = EVERYTHING
-    former: tuple[Former, ...] = ()
+    resources: tuple[str, ...] = UNRESTRICTED
+    former: tuple[FormerSecret, ...] = ()
 
     def __repr__(self) -> str:
         return f"Token({self.id}, {self.role.value})"
 
-    def accepts(self, hash: bytes, now: float) -> Literal["current", "former"] | None:
+    def match_secret(self, hash: bytes, now: float) -> Literal["current", "former"] | None:
         """Return which secret matches *hash*: the current one, a former one in grace, or none."""
         found: Literal["current", "former"] | None = None
         for known, until in self.former:
@@ -85,14 +87,14 @@ class Token(Record):
             "name": self.name,
             "role": self.role.value,
             "resources": list(self.resources),
-            "created": documents.to_text(self.created),
-            "expires": None if self.expires is None else documents.to_text(self.expires),
+            "created": documents.format_time(self.created),
+            "expires": None if self.expires is None else documents.format_time(self.expires),
             "state": state,
-            "former_until": documents.to_text(max(ends)) if ends else None,
+            "former_until": documents.format_time(max(ends)) if ends else None,
         }
 
 
-_NOBODY = Token("", "", Role.VIEWER, b"\0" * 32, 0.0, None)
+_DUMMY_TOKEN = Token("", "", Role.VIEWER, b"\0" * 32, 0.0, None)
 
 
 class CreatedToken(Record):
@@ -125,7 +127,7 @@ def new_token(
     check_name(name)
     _check_ttl(ttl)
     narrowed = check_patterns(resources)
-    id, secret = created = mint(prefix)
+    id, secret = created = generate_secret(prefix)
     expires = None if ttl is None else now + ttl
     return Token(id, name, Role(role), hash_token(secret), now, expires, None, narrowed), created
 
@@ -133,7 +135,7 @@ def new_token(
 def verify(token: Token | None, secret: str, now: float, checks: Counter) -> Principal | None:
     """Return the principal if *secret* matches an active *token*; count the result in *checks*."""
     # Compare against a dummy for unknown tokens, to avoid a timing side channel.
-    accepted = (token or _NOBODY).accepts(hash_token(secret), now)
+    accepted = (token or _DUMMY_TOKEN).match_secret(hash_token(secret), now)
     if token is None or accepted is None:
         checks.inc("unknown")
         return None
@@ -145,7 +147,7 @@ def verify(token: Token | None, secret: str, now: float, checks: Counter) -> Pri
     return Principal("token", token.id, token.role, token.resources)
 
 
-def rotated(
+def rotate_token(
     prefix: str, token: Token, grace: float, ttl: float | None, now: float
 ) -> tuple[Token, CreatedToken]:
     """Return *token* with a new secret; the old secret stays valid for *grace* seconds.
@@ -157,7 +159,7 @@ def rotated(
       TokenInvalidError: *grace* or *ttl* is out of range.
       TokenLimitError: The token was rotated too often within the grace period.
     """
-    if not 0 <= grace <= LONGEST_GRACE:
+    if not 0 <= grace <= MAX_GRACE_SECONDS:
         raise TokenInvalidError(
             "cannot rotate the token",
             why="the grace period must be between 0 seconds and 30 days",
@@ -173,18 +175,18 @@ def rotated(
     former = tuple(entry for entry in token.former if now < entry[1])
     if grace:
         former += ((token.hash, now + grace),)
-    if len(former) > FORMER_LIMIT:
+    if len(former) > MAX_FORMER_SECRETS:
         raise TokenLimitError(
             f"cannot rotate the token {token.id}",
-            why=f"{FORMER_LIMIT} previous secrets are still in their grace period",
+            why=f"{MAX_FORMER_SECRETS} previous secrets are still in their grace period",
             remedy="wait for a grace period to end, or revoke the token and create a new one",
         )
-    created = mint(prefix, token.id)
+    created = generate_secret(prefix, token.id)
     expires = token.expires if ttl is None else now + ttl
     return token._replace(hash=hash_token(created.secret), expires=expires, former=former), created
 
 
-def mint(prefix: str, id: str = "") -> CreatedToken:
+def generate_secret(prefix: str, id: str = "") -> CreatedToken:
     """Generate a token secret, and an id if none is given, and redact the secret from logs."""
     id = id or secrets.token_hex(8)
     secret = f"{prefix}_{id}_{secrets.token_urlsafe(32)}"
@@ -192,29 +194,29 @@ def mint(prefix: str, id: str = "") -> CreatedToken:
     return CreatedToken(id, secret)
 
 
-def split_token(text: str, prefix: str = PREFIX) -> str | None:
+def parse_token_id(text: str, prefix: str = PREFIX) -> str | None:
     """Return the id part of a token, or None if *text* is not a token with *prefix*."""
     parts = text.split("_", 2)
-    if len(text) > LONGEST_SECRET or len(parts) != 3 or parts[0] != prefix or not parts[2]:
+    if len(text) > MAX_SECRET_LENGTH or len(parts) != 3 or parts[0] != prefix or not parts[2]:
         return None
     return parts[1]
 
 
 def hash_token(secret: str) -> bytes:
-    return hashlib.sha256(secret[:LONGEST_SECRET].encode("utf-8", "surrogateescape")).digest()
+    return hashlib.sha256(secret[:MAX_SECRET_LENGTH].encode("utf-8", "surrogateescape")).digest()
 
 
 def check_name(name: str) -> None:
-    if re.fullmatch(NAME, name) is None:
+    if re.fullmatch(NAME_PATTERN, name) is None:
         raise TokenInvalidError(
             "cannot create the token",
-            why=f"the token name must be 1 to {LONGEST_NAME} printable characters",
+            why=f"the token name must be 1 to {MAX_NAME_LENGTH} printable characters",
             remedy="name the token after its user",
         )
 
 
 def _check_ttl(ttl: float | None) -> None:
-    if ttl is not None and not 1 <= ttl <= LONGEST_TTL:
+    if ttl is not None and not 1 <= ttl <= MAX_TTL_SECONDS:
         raise TokenInvalidError(
             "cannot create the token",
             why="the TTL must be between 1 second and 3650 days",

@@ -21,14 +21,20 @@ from novacron.durable import remove_durably
 from novacron.errors import SecurityError
 from novacron.observe import Counter
 from novacron.security.access import token_policy
-from novacron.security.access.resources import EVERYTHING, is_narrowed
+from novacron.security.access.resources import UNRESTRICTED, is_restricted
 from novacron.security.access.roles import Principal, Role
-from novacron.security.access.token_policy import PREFIX, CreatedToken, Token, split_token
+from novacron.security.access.token_policy import PREFIX, CreatedToken, Token, parse_token_id
 from novacron.security.errors import TokenInvalidError, TokenLimitError, TokenNotFoundError
 from novacron.security.keys.references import read_secret_file, register_token
-from novacron.security.storage import held, read_document, read_record, write_document, write_file
+from novacron.security.storage import (
+    file_lock,
+    read_document,
+    read_record,
+    write_document,
+    write_file,
+)
 
-TOKEN_LIMIT = 1000
+MAX_TOKENS = 1000
 """Active tokens per file. Every change rewrites the whole file."""
 
 _LOG = logging.getLogger("novacron.security")
@@ -70,7 +76,7 @@ class TokenFile(ABC, Generic[T]):
         self._now = now
         # One tuple, replaced atomically: the event loop and a worker thread may both update it, and
         # the tokens must always match the file stamp.
-        self._known: tuple[dict[str, T], documents.Stamp | None] = ({}, None)
+        self._cache: tuple[dict[str, T], documents.Stamp | None] = ({}, None)
 
     @abstractmethod
     def _decode(self, entry: Any) -> T: ...
@@ -79,43 +85,43 @@ class TokenFile(ABC, Generic[T]):
     def _encode(self, tokens: Iterable[T]) -> dict[str, Any]: ...
 
     @abstractmethod
-    def _current(self) -> dict[str, T]:
+    def _current_tokens(self) -> dict[str, T]:
         """Return the current tokens. Costs a ``stat``, plus a read if the file has changed."""
 
     def find(self, id: str | None) -> T | None:
-        return self._current().get(id or "")
+        return self._current_tokens().get(id or "")
 
     def list(self) -> list[dict[str, Any]]:
         """List all tokens, oldest first, including recently expired and revoked ones."""
-        found = [token.describe(self._now()) for token in self._current().values()]
+        found = [token.describe(self._now()) for token in self._current_tokens().values()]
         return sorted(found, key=lambda entry: (entry["created"], entry["id"]))
 
     def revoke_blocking(self, id: str) -> None:
         """Revoke a token (idempotent). Raises TokenNotFoundError for an unknown id."""
-        with self._changing() as tokens:
-            token = _existing(tokens, id, "revoke")
+        with self._locked_tokens() as tokens:
+            token = _require_token(tokens, id, "revoke")
             if token.revoked is None:
                 self._save({**tokens, id: token._replace(revoked=self._now())})
 
     def _add(self, token: T) -> None:
-        with self._changing() as tokens:
-            if sum(each.state(self._now()) == "active" for each in tokens.values()) >= TOKEN_LIMIT:
+        with self._locked_tokens() as tokens:
+            if sum(each.state(self._now()) == "active" for each in tokens.values()) >= MAX_TOKENS:
                 raise TokenLimitError(
                     f"cannot create the {self.kind}",
-                    why=f"the limit of {TOKEN_LIMIT} active tokens is reached",
+                    why=f"the limit of {MAX_TOKENS} active tokens is reached",
                     remedy="revoke unused tokens with `novacron token revoke`",
                 )
             self._save({**tokens, token.id: token})
 
     @contextlib.contextmanager
-    def _changing(self) -> Iterator[dict[str, T]]:
+    def _locked_tokens(self) -> Iterator[dict[str, T]]:
         """Lock the file, and yield the tokens that it holds."""
-        with held(self.path.with_suffix(".lock")):
+        with file_lock(self.path.with_suffix(".lock")):
             yield self._load() or {}
 
     def _load(self) -> dict[str, T] | None:
         """Load the tokens from the file, or return None if it does not exist."""
-        stamp = documents.stamp(self.path)
+        stamp = documents.file_stamp(self.path)
         try:
             if (body := read_document(self.path, *self.versions)) is None:
                 return None
@@ -125,11 +131,11 @@ class TokenFile(ABC, Generic[T]):
             raise TokenInvalidError(
                 f"cannot read the {self.kind}s {self.path}", why=why, remedy=self.remedy
             ) from exc
-        self._known = tokens, stamp
+        self._cache = tokens, stamp
         return tokens
 
     def _save(self, tokens: dict[str, T]) -> None:
-        horizon = self._now() - token_policy.KEEP_DEAD
+        horizon = self._now() - token_policy.RETENTION_SECONDS
         kept = {
             id: token
             for id, token in tokens.items()
@@ -137,7 +143,7 @@ class TokenFile(ABC, Generic[T]):
             or (token.revoked is None and token.expires is None)
         }
         write_document(self.path, self._encode(kept.values()))
-        self._known = kept, documents.stamp(self.path)
+        self._cache = kept, documents.file_stamp(self.path)
 
 
 class Tokens(TokenFile[Token]):
@@ -152,7 +158,7 @@ class Tokens(TokenFile[Token]):
         super().__init__(directory, now=now)
         self.admin_path = directory.secrets / "admin.token"
         self._directory = directory
-        self._complained: documents.Stamp | Literal[False] | None = False
+        self._reported_stamp: documents.Stamp | Literal[False] | None = False
         self._masked: set[int] = set()
 
     def open_blocking(self, *, create: bool = True) -> tuple[bool, list[str]]:
@@ -175,28 +181,30 @@ class Tokens(TokenFile[Token]):
                 f"The API token file was corrupt ({exc.why}) and has been moved to {where}; its tokens are no longer valid. A new admin token is in {self.admin_path}."
             )
             remove_durably(self.admin_path)
-        with self._changing():
+        with self._locked_tokens():
             # Write the secret before its hash: a crash in between leaves a file that the next boot
             # adopts, rather than a token whose secret is lost.
-            id, secret = self._first_secret()
+            id, secret = self._ensure_admin_secret()
             hash = token_policy.hash_token(secret)
             self._save({id: Token(id, "first administrator", Role.ADMIN, hash, self._now(), None)})
         return True, warnings
 
-    def _first_secret(self) -> CreatedToken:
+    def _ensure_admin_secret(self) -> CreatedToken:
         if self.admin_path.exists():
             data = read_secret_file(self.admin_path, key="system.data_dir")
             secret = data.decode("ascii", "replace").strip()
-            if id := split_token(secret):
+            if id := parse_token_id(secret):
                 register_token(secret)
                 return CreatedToken(id, secret)
-        created = token_policy.mint(PREFIX)
+        created = token_policy.generate_secret(PREFIX)
         write_file(self.admin_path, f"{created.secret}\n".encode())
         return created
 
     def authenticate(self, secret: str) -> Principal | None:
         """Return the principal for *secret*, or None if it is unknown, expired or revoked."""
-        holder = token_policy.verify(self.find(split_token(secret)), secret, self._now(), _CHECKS)
+        holder = token_policy.verify(
+            self.find(parse_token_id(secret)), secret, self._now(), _CHECKS
+        )
         if holder is not None and hash(secret) not in self._masked:
             # Redact the secret from any log line that quotes a request.
             self._masked.add(hash(secret))
@@ -204,7 +212,11 @@ class Tokens(TokenFile[Token]):
         return holder
 
     def create_blocking(
-        self, name: str, role: str, ttl: float | None = None, resources: Iterable[str] = EVERYTHING
+        self,
+        name: str,
+        role: str,
+        ttl: float | None = None,
+        resources: Iterable[str] = UNRESTRICTED,
     ) -> CreatedToken:
         """Create and store an API token. Raises TokenLimitError if there are too many."""
         token, created = token_policy.new_token(PREFIX, name, role, ttl, resources, self._now())
@@ -213,9 +225,9 @@ class Tokens(TokenFile[Token]):
 
     def rotate_blocking(self, id: str, grace: float, ttl: float | None = None) -> CreatedToken:
         """Give a token a new secret; see :func:`token_policy.rotate_token`."""
-        with self._changing() as tokens:
-            before = _existing(tokens, id, "rotate")
-            token, created = token_policy.rotated(PREFIX, before, grace, ttl, self._now())
+        with self._locked_tokens() as tokens:
+            before = _require_token(tokens, id, "rotate")
+            token, created = token_policy.rotate_token(PREFIX, before, grace, ttl, self._now())
             self._save({**tokens, id: token})
             if self._is_in_admin_file(id):
                 # Written after the hash: until then, the old secret in this file is the valid one.
@@ -230,18 +242,18 @@ class Tokens(TokenFile[Token]):
 
     def _is_in_admin_file(self, id: str) -> bool:
         try:
-            return split_token(self.admin_path.read_text("ascii", "replace").strip()) == id
+            return parse_token_id(self.admin_path.read_text("ascii", "replace").strip()) == id
         except OSError:
             return False
 
-    def _current(self) -> dict[str, Token]:
-        stamp = documents.stamp(self.path)
-        if stamp not in (self._known[1], self._complained):
+    def _current_tokens(self) -> dict[str, Token]:
+        stamp = documents.file_stamp(self.path)
+        if stamp not in (self._cache[1], self._reported_stamp):
             try:
                 why = "the file is missing" if self._load() is None else ""
             except SecurityError as exc:
                 why = exc.why
-            self._complained = stamp if why else False
+            self._reported_stamp = stamp if why else False
             if why:
                 # Fail safe by using the cached tokens: revoked tokens stay revoked.
                 _LOG.error(
@@ -249,10 +261,10 @@ class Tokens(TokenFile[Token]):
                     self.path,
                     extra={"why": why},
                 )
-        return self._known[0]
+        return self._cache[0]
 
     def _decode(self, entry: Any) -> Token:
-        entry = {"resources": EVERYTHING, "former": (), **entry}  # older releases wrote neither
+        entry = {"resources": UNRESTRICTED, "former": (), **entry}  # older releases wrote neither
         former = tuple(
             (base64.b64decode(each["hash"], validate=True), float(each["until"]))
             for each in entry["former"]
@@ -265,7 +277,7 @@ class Tokens(TokenFile[Token]):
             former = [{"hash": as_base64(hash), "until": until} for hash, until in token.former]
             entries.append({**token._asdict(), "hash": as_base64(token.hash), "former": former})
         # A release that knows only version 1 would ignore the resources: it must refuse the file.
-        narrowed = any(is_narrowed(entry["resources"]) for entry in entries)
+        narrowed = any(is_restricted(entry["resources"]) for entry in entries)
         return {"version": 2 if narrowed else 1, "tokens": entries}
 
 
@@ -273,7 +285,7 @@ def as_base64(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-def _existing(tokens: dict[str, T], id: str, verb: str) -> T:
+def _require_token(tokens: dict[str, T], id: str, verb: str) -> T:
     if id not in tokens:
         raise TokenNotFoundError(
             f"cannot {verb} the token {id[:32]!r}",

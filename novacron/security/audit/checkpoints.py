@@ -20,7 +20,7 @@ from novacron.record import Record
 from novacron.security.audit.files import audit_files, first_seq, last_record, tail
 from novacron.security.audit.record import parse
 
-MOST_LISTED: Final = 5
+MAX_LISTED_MISMATCHES: Final = 5
 """After a rewrite no checkpoint matches, so the first few mismatches are enough."""
 
 
@@ -41,7 +41,7 @@ class AuditCheckpoint(Record):
 
     @property
     def when(self) -> str:
-        return documents.to_text(self.recorded)
+        return documents.format_time(self.recorded)
 
     def document(self) -> dict[str, Any]:
         return {"node_id": self.node_id, "seq": self.seq, "hash": self.hash, "recorded": self.when}
@@ -58,17 +58,17 @@ def read_anchors(document: Any, where: str) -> list[AuditCheckpoint]:
     """
     entries = document.get("anchors") if isinstance(document, dict) else None
     if not isinstance(entries, list):
-        raise _no_anchors(where, 'expected {"anchors": [...]}')
+        raise _anchors_error(where, 'expected {"anchors": [...]}')
     found = []
     for number, entry in enumerate(entries):
         try:
             fields = entry["node_id"], entry["seq"], entry["hash"]
             if tuple(map(type, fields)) != (str, int, str):
                 raise TypeError
-            found.append(AuditCheckpoint(*fields, documents.from_text(entry["recorded"])))
+            found.append(AuditCheckpoint(*fields, documents.parse_time(entry["recorded"])))
         except (TypeError, KeyError, ValueError):
             why = f"entry {number} needs valid node_id, seq, hash and recorded fields"
-            raise _no_anchors(where, why) from None
+            raise _anchors_error(where, why) from None
     return found
 
 
@@ -81,13 +81,13 @@ def read_anchors_file(path: Path) -> list[AuditCheckpoint]:
     try:
         document = json.loads(path.read_bytes())
     except OSError as exc:
-        raise _no_anchors(str(path), exc.strerror or type(exc).__name__) from exc
+        raise _anchors_error(str(path), exc.strerror or type(exc).__name__) from exc
     except (ValueError, RecursionError):
-        raise _no_anchors(str(path), "invalid JSON") from None
+        raise _anchors_error(str(path), "invalid JSON") from None
     return read_anchors(document, str(path))
 
 
-def _no_anchors(where: str, why: str) -> AnchorsInvalidError:
+def _anchors_error(where: str, why: str) -> AnchorsInvalidError:
     return AnchorsInvalidError(
         f"cannot read anchors from {where}",
         why=why,
@@ -95,7 +95,7 @@ def _no_anchors(where: str, why: str) -> AnchorsInvalidError:
     )
 
 
-class Comparison:
+class CheckpointVerifier:
     """Compares a node's checkpoints with its audit log as the log is read from the start.
 
     Args:
@@ -106,15 +106,15 @@ class Comparison:
         self._given = sorted(
             {a for a in anchors if a.seq > after}, key=lambda a: (a.seq, a.recorded)
         )
-        self._wanted = {anchor.seq for anchor in self._given}
+        self._anchored_seqs = {anchor.seq for anchor in self._given}
         self._found: dict[int, str] = {}
 
-    def see(self, seq: int, hash: str) -> None:
+    def add_record(self, seq: int, hash: str) -> None:
         """Remember the hash of a verified audit record if an anchor refers to it."""
-        if seq in self._wanted:
+        if seq in self._anchored_seqs:
             self._found[seq] = hash
 
-    def judge(
+    def summarize(
         self, first: int | None, last: int, *, filtered: bool = False
     ) -> tuple[dict[str, Any], list[tuple[int, str]]]:
         """Return the comparison summary and its findings, as (anchor seq or 0, message) pairs.
@@ -124,35 +124,38 @@ class Comparison:
           last: The sequence number of the last record.
           filtered: Whether the log was filtered, so that anchored records may be absent.
         """
-        fitting = [a for a in self._given if self._found.get(a.seq) == a.hash]
+        matching = [a for a in self._given if self._found.get(a.seq) == a.hash]
         differing = [a for a in self._given if self._found.get(a.seq, a.hash) != a.hash]
         beyond = [a for a in self._given if a.seq > last] if not filtered else []
         older = [a for a in self._given if first is not None and a.seq < first]
-        newest = fitting[-1] if fitting else None
-        wrong = [(each.seq, self._differs(each, fitting)) for each in differing[:MOST_LISTED]]
-        if more := differing[MOST_LISTED:]:
+        newest = matching[-1] if matching else None
+        findings = [
+            (each.seq, self._describe_mismatch(each, matching))
+            for each in differing[:MAX_LISTED_MISMATCHES]
+        ]
+        if more := differing[MAX_LISTED_MISMATCHES:]:
             text = (
                 f"{len(more)} more anchors do not match, up to the one recorded at {more[-1].when}"
             )
-            wrong.append((more[-1].seq, text))
+            findings.append((more[-1].seq, text))
         if beyond:
-            wrong.append((beyond[-1].seq, _beyond(beyond[-1], last)))
+            findings.append((beyond[-1].seq, _describe_truncation(beyond[-1], last)))
         if not self._given:
-            wrong.append((0, "no anchors to verify the log against"))
-        elif not fitting and not wrong:
-            wrong.append((self._given[-1].seq, _nothing_proven(self._given[-1], first)))
+            findings.append((0, "no anchors to verify the log against"))
+        elif not matching and not findings:
+            findings.append((self._given[-1].seq, _describe_unverified(self._given[-1], first)))
         document = {
             "given": len(self._given),
-            "comparable": bool(fitting or differing or beyond),
-            "fitting": len(fitting),
+            "comparable": bool(matching or differing or beyond),
+            "fitting": len(matching),
             "not_fitting": [anchor.document() for anchor in differing[:100]],
             "past_the_end": [anchor.document() for anchor in beyond[-100:]],
             "before_the_first_record": len(older),
             "newest_fitting": None if newest is None else newest.document(),
         }
-        return document, wrong
+        return document, findings
 
-    def _differs(self, anchor: AuditCheckpoint, fitting: list[AuditCheckpoint]) -> str:
+    def _describe_mismatch(self, anchor: AuditCheckpoint, fitting: list[AuditCheckpoint]) -> str:
         before = [a for a in fitting if a.seq < anchor.seq]
         proven = (
             f"the log is intact up to record {before[-1].seq}, anchored at {before[-1].when}"
@@ -162,17 +165,17 @@ class Comparison:
         return f"the record has hash {self._found[anchor.seq]}, but {anchor.hash} was anchored at {anchor.when}: this or an earlier record was rewritten, or the anchor is forged ({proven})"
 
 
-def _beyond(newest: AuditCheckpoint, last: int) -> str:
+def _describe_truncation(newest: AuditCheckpoint, last: int) -> str:
     missing = f"{last + 1}" if newest.seq == last + 1 else f"{last + 1} to {newest.seq}"
     return f"the log ends at record {last}, but record {newest.seq} was anchored at {newest.when} (missing: {missing}): the log was truncated, or this is an older copy"
 
 
-def _nothing_proven(newest: AuditCheckpoint, first: int | None) -> str:
+def _describe_unverified(newest: AuditCheckpoint, first: int | None) -> str:
     begins = "is empty" if first is None else f"begins with record {first}"
     return f"the log {begins} and does not contain the record of the newest anchor ({newest.when}), so the anchors cannot verify it"
 
 
-def stored_hash(directory: Path, seq: int) -> str | None:
+def read_record_hash(directory: Path, seq: int) -> str | None:
     """Read the hash of record *seq* from the audit log in *directory*.
 
     Returns "" if the record is missing or corrupt, and None if the log starts after it (its file

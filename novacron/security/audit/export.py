@@ -43,11 +43,11 @@ class Selection(Record):
     outcome: str = ""
 
     @property
-    def is_everything(self) -> bool:
+    def is_unfiltered(self) -> bool:
         """Whether no filter other than *after* is set."""
         return self._replace(after=0) == Selection()
 
-    def takes(self, record: dict[str, Any]) -> bool:
+    def matches(self, record: dict[str, Any]) -> bool:
         """Return whether *record* passes the filter. An invalid timestamp fails any time bound."""
         if record.get("seq", 0) <= self.after:
             return False
@@ -60,7 +60,7 @@ class Selection(Record):
         if self.since is None and self.until is None:
             return True
         try:
-            moment = documents.from_text(record.get("time"))
+            moment = documents.parse_time(record.get("time"))
         except ValueError:
             return False
         return (self.since is None or moment >= self.since) and (
@@ -70,89 +70,89 @@ class Selection(Record):
 
 def header(format: str) -> str:
     """Return the header line of the export *format*, if it has one."""
-    return _row(COLUMNS) if format == "csv" else ""
+    return _format_csv_row(COLUMNS) if format == "csv" else ""
 
 
 def render(record: dict[str, Any], line: bytes, format: str, version: str) -> str:
     """Format an audit record for export, given its raw log *line* and the product *version*."""
     if format == "csv":
-        values = {**record, "details": documents.canonical(record["details"]).decode()}
+        values = {**record, "details": documents.canonical_json(record["details"]).decode()}
         cells = [str(values[column]) for column in COLUMNS]
-        return _row([f"'{cell}" if _FORMULA.match(cell) else cell for cell in cells])
+        return _format_csv_row([f"'{cell}" if _FORMULA.match(cell) else cell for cell in cells])
     if format == "cef":
-        return _cef(record, version) + "\n"
+        return _format_cef(record, version) + "\n"
     return line.decode("ascii", "replace") + "\n"
 
 
 def is_csv(first_line: bytes) -> bool:
     """Return whether *first_line* is the header of a CSV audit export."""
-    return first_line.strip() == _row(COLUMNS).strip().encode()
+    return first_line.strip() == _format_csv_row(COLUMNS).strip().encode()
 
 
-def line_of_row(row: list[str]) -> bytes:
+def row_to_line(row: list[str]) -> bytes:
     """Rebuild the audit log line from a CSV row; an invalid row yields an invalid line."""
     plain = [cell.removeprefix("'") if _FORMULA.match(cell) else cell for cell in row]
-    line = _line(plain)
+    line = _encode_row(plain)
     if plain != row:
         try:
             parse(line)
         except ValueError:
-            return _line(row)  # Earlier releases did not escape: the apostrophe is data.
+            return _encode_row(row)  # Earlier releases did not escape: the apostrophe is data.
     return line
 
 
-def _line(row: list[str]) -> bytes:
+def _encode_row(row: list[str]) -> bytes:
     try:
         record: dict[str, Any] = dict(zip(COLUMNS, row, strict=True))
         record["seq"] = int(record["seq"])
         record["details"] = json.loads(record["details"])
         # Require the canonical encoding, as in the log: with a duplicate key, a reader might see
         # the first value while the hash covers the second.
-        if [str(record["seq"]), documents.canonical(record["details"]).decode()] != [
+        if [str(record["seq"]), documents.canonical_json(record["details"]).decode()] != [
             row[COLUMNS.index("seq")],
             row[COLUMNS.index("details")],
         ]:
             return b""
-        return documents.canonical(record)
+        return documents.canonical_json(record)
     except (ValueError, RecursionError):
         return b""
 
 
-def _row(values: tuple[str, ...] | list[str]) -> str:
+def _format_csv_row(values: tuple[str, ...] | list[str]) -> str:
     buffer = io.StringIO()
     csv.writer(buffer, lineterminator="\r\n").writerow(values)  # RFC 4180
     return buffer.getvalue()
 
 
-def _cef(record: dict[str, Any], version: str) -> str:
+def _format_cef(record: dict[str, Any], version: str) -> str:
     action, outcome = str(record["action"]), str(record["outcome"])
     severity = 8 if action in _NOTABLE else _SEVERITIES.get(outcome, 3)
     head = ("NovaCron", "NovaCron", version, action, action)
     fields = {
-        "rt": _milliseconds(record["time"]),
+        "rt": _epoch_milliseconds(record["time"]),
         "externalId": str(record["seq"]),
         "suser": str(record["actor"]),
         "outcome": outcome,
-        **_address(str(record["source"])),
+        **_cef_source_fields(str(record["source"])),
         "cs1Label": "target",
         "cs1": str(record["target"]),
         "cs2Label": "hash",
         "cs2": str(record["hash"]),
-        "msg": documents.canonical(record["details"]).decode(),
+        "msg": documents.canonical_json(record["details"]).decode(),
     }
     named = " ".join(f"{name}={_escape(value, '=')}" for name, value in fields.items() if value)
     return "CEF:0|" + "|".join(_escape(part, "|") for part in head) + f"|{severity}|{named}"
 
 
-def _milliseconds(time: Any) -> str:
+def _epoch_milliseconds(time: Any) -> str:
     try:
-        return str(round(documents.from_text(time) * 1000))
+        return str(round(documents.parse_time(time) * 1000))
     except ValueError:
         # Export the corrupt record anyway; log verification will report it.
         return ""
 
 
-def _address(source: str) -> dict[str, str]:
+def _cef_source_fields(source: str) -> dict[str, str]:
     """Return the CEF fields for a source address with an optional port."""
     host, port = partition_address(source)
     try:

@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 from typing import Any
 
-from novacron.security.audit.record import LONGEST_LINE, parse
+from novacron.security.audit.record import MAX_LINE_BYTES, parse
 
 
 def audit_files(directory: Path) -> list[Path]:
@@ -23,7 +23,7 @@ def first_seq(path: Path) -> int:
 def tail(path: Path) -> list[bytes]:
     """Return the last complete lines of *path*: at least one, if it has any."""
     with path.open("rb") as file:
-        start = file.seek(max(0, file.seek(0, os.SEEK_END) - 2 * LONGEST_LINE))
+        start = file.seek(max(0, file.seek(0, os.SEEK_END) - 2 * MAX_LINE_BYTES))
         return file.read().split(b"\n")[1 if start else 0 : -1]
 
 

@@ -5,7 +5,7 @@ Records go to ``audit/audit-<first sequence number>.jsonl``, rotated by size; th
 act afterwards. Appends that arrive during a write are batched into the next one.
 
 The chain detects tampering by anyone who cannot rewrite the whole log. A rewrite by root is
-detected only against a hash stored elsewhere: ``novacron.cluster.checkpointer`` stores it in the
+detected only against a hash stored elsewhere: ``novacron.cluster.anchoring.checkpointer`` stores it in the
 shared database, and ``novacron audit verify`` prints it.
 """
 
@@ -27,21 +27,21 @@ from novacron.security.audit.head import AuditHead
 from novacron.security.audit.record import GENESIS, Entry, seal
 from novacron.security.audit.recovery import AuditPosition, recover
 from novacron.security.audit.retention import ACTION as PRUNED
-from novacron.security.audit.retention import find_old
+from novacron.security.audit.retention import find_expired
 from novacron.security.errors import (
     AuditUnavailableError,
     LockedError,
     StorageFailedError,
     storage_failure,
 )
-from novacron.security.storage import disk_errors, held
+from novacron.security.storage import disk_errors, file_lock
 
 if TYPE_CHECKING:
     import trio
 
     from novacron.config.schema import SecuritySettings
 
-PENDING_LIMIT = 10_000
+MAX_PENDING_RECORDS = 10_000
 """At about 70 µs per record, this is 0.7 s of disk writes."""
 
 _LOG = logging.getLogger("novacron.security")
@@ -49,7 +49,7 @@ _RECORDS = Counter("novacron_audit_records_total", "Records written to the audit
 _FAILURES = Counter("novacron_audit_failures_total", "Audit records that could not be written.")
 
 
-class _Pending:
+class _PendingRecord:
     __slots__ = ("entry", "error", "written")
 
     def __init__(self, entry: Entry) -> None:
@@ -81,26 +81,28 @@ class AuditLog:
         self._keep_files = keep_files
         self._keep_days = keep_days
         self._now = now
-        self._turn: trio.Lock | None = None
-        self._waiting: list[_Pending] = []
+        self._write_lock: trio.Lock | None = None
+        self._waiting: list[_PendingRecord] = []
         self._position: AuditPosition | None = None
         self._descriptor = -1
         self._lost = 0
-        self._kept_though_old = ""
+        self._prune_blocker = ""
         self._denials = DenialBudget()
         self.failure = ""
         """Why the last append failed; empty while the log can be written."""
 
     @classmethod
-    def of(
+    def from_settings(
         cls,
         settings: SecuritySettings,
         directory: DataDirectory,
         now: Callable[[], float] = time.time,
     ) -> AuditLog:
         """Create the audit log from the security settings."""
-        kept = {"keep_files": settings.audit_keep_files, "keep_days": settings.audit_keep_days}
-        return cls(directory, settings.audit_max_bytes, settings.audit_on_failure, now=now, **kept)
+        limits = {"keep_files": settings.audit_keep_files, "keep_days": settings.audit_keep_days}
+        return cls(
+            directory, settings.audit_max_bytes, settings.audit_on_failure, now=now, **limits
+        )
 
     def open_blocking(self) -> list[str]:
         """Open the audit log, repair crash damage, and return any warnings.
@@ -112,10 +114,10 @@ class AuditLog:
           StorageFailedError: A disk error occurred and ``audit_on_failure`` is ``stop``.
         """
         try:
-            with held(self._lock_path):
+            with file_lock(self._lock_path):
                 return self._recover()
         except (OSError, StorageFailedError, LockedError) as exc:
-            failure = self._failed(exc, 0)
+            failure = self._record_failure(exc, 0)
             if self._on_failure == "stop":
                 raise failure from exc
             return [f"Cannot write the audit log ({failure}); continuing without it."]
@@ -153,17 +155,19 @@ class AuditLog:
         """
         import trio
 
-        if self._turn is None:
-            self._turn = trio.Lock()
-        pending = _Pending(self._entry(action, actor, target, outcome, source, details))
-        if len(self._waiting) >= PENDING_LIMIT:
-            self.failure = f"{PENDING_LIMIT} records are already waiting to be written"
-            self._refused(AuditUnavailableError("cannot write the audit log", why=self.failure))
+        if self._write_lock is None:
+            self._write_lock = trio.Lock()
+        pending = _PendingRecord(self._build_entry(action, actor, target, outcome, source, details))
+        if len(self._waiting) >= MAX_PENDING_RECORDS:
+            self.failure = f"{MAX_PENDING_RECORDS} records are already waiting to be written"
+            self._apply_failure_policy(
+                AuditUnavailableError("cannot write the audit log", why=self.failure)
+            )
             return
         await trio.lowlevel.checkpoint_if_cancelled()
         self._waiting.append(pending)
         try:
-            async with self._turn:
+            async with self._write_lock:
                 if not pending.written and pending.error is None:
                     batch, self._waiting = self._waiting, []
                     try:
@@ -180,15 +184,15 @@ class AuditLog:
                 self._waiting.remove(pending)
             raise
         if pending.error is not None:
-            self._refused(pending.error)
+            self._apply_failure_policy(pending.error)
 
     async def retry(self) -> None:
         """Retry writing to a failed audit log, so that an idle node also clears :attr:`failure`."""
         import trio
 
-        if self._turn is None:
-            self._turn = trio.Lock()
-        async with self._turn:
+        if self._write_lock is None:
+            self._write_lock = trio.Lock()
+        async with self._write_lock:
             if self.failure:
                 await trio.to_thread.run_sync(self._write, [])
 
@@ -216,13 +220,13 @@ class AuditLog:
           AuditUnavailableError: As for :meth:`append`. The count is carried over.
         """
         now = time.monotonic()
-        if not self._denials.due(now):
+        if not self._denials.is_summary_due(now):
             return
-        summary = self._denials.take()
+        summary = self._denials.pop_summary()
         try:
             await self.append("audit.denials", "system", "audit", "denied", "", summary)
         except BaseException:
-            self._denials.put_back(summary, now)
+            self._denials.requeue_summary(summary, now)
             raise
 
     def append_blocking(
@@ -235,22 +239,22 @@ class AuditLog:
         details: Mapping[str, Any] | None = None,
     ) -> None:
         """Append an audit record without an event loop, for the CLI; see :meth:`append`."""
-        pending = _Pending(self._entry(action, actor, target, outcome, source, details))
+        pending = _PendingRecord(self._build_entry(action, actor, target, outcome, source, details))
         self._write([pending])
         if pending.error is not None:
-            self._refused(pending.error)
+            self._apply_failure_policy(pending.error)
 
     def flush_denials_blocking(self) -> None:
         """Write the summary of suppressed denials immediately, for shutdown."""
-        if self._denials.left_out:
+        if self._denials.suppressed:
             self.append_blocking(
-                "audit.denials", "system", "audit", "denied", details=self._denials.take()
+                "audit.denials", "system", "audit", "denied", details=self._denials.pop_summary()
             )
 
     def prune_blocking(self) -> None:
         """Delete audit log files past the retention limits. Raises StorageFailedError."""
-        with disk_errors("remove old files from", self.directory), held(self._lock_path):
-            if self._end_has_moved():
+        with disk_errors("remove old files from", self.directory), file_lock(self._lock_path):
+            if self._is_position_stale():
                 self._recover()
             self._prune()
 
@@ -261,10 +265,10 @@ class AuditLog:
             "last_hash": position.hash if position else None,
             "failure": self.failure,
             "lost": self._lost,
-            "kept_though_old": self._kept_though_old,
+            "kept_though_old": self._prune_blocker,
         }
 
-    def _entry(
+    def _build_entry(
         self,
         action: str,
         actor: str,
@@ -276,7 +280,7 @@ class AuditLog:
         from novacron.log.redaction import mask
 
         return Entry(
-            documents.to_text(self._now()),
+            documents.format_time(self._now()),
             # Action and outcome are fixed terms and are not redacted: a weak password equal to one
             # would make all such records unsearchable.
             action,
@@ -284,10 +288,10 @@ class AuditLog:
             mask(target),
             outcome,
             mask(source),
-            _masked(dict(details or {}), mask),
+            _redact(dict(details or {}), mask),
         )
 
-    def _refused(self, error: Exception) -> None:
+    def _apply_failure_policy(self, error: Exception) -> None:
         if self._on_failure == "stop":
             raise AuditUnavailableError(
                 "cannot write the audit log",
@@ -298,23 +302,23 @@ class AuditLog:
 
     # --- The file -------------------------------------------------------------------------------
 
-    def _write(self, batch: list[_Pending]) -> None:
+    def _write(self, batch: list[_PendingRecord]) -> None:
         """Write a batch of records, setting ``written`` or ``error`` on each instead of raising."""
         try:
-            with held(self._lock_path):
-                if self._end_has_moved():
+            with file_lock(self._lock_path):
+                if self._is_position_stale():
                     self._recover()
                 entries = [pending.entry for pending in batch]
                 if self._lost:
-                    entries.insert(0, self._event("audit.lost", {"records": self._lost}))
-                entries = entries or [self._event("audit.resumed", {"after": self.failure})]
+                    entries.insert(0, self._system_entry("audit.lost", {"records": self._lost}))
+                entries = entries or [self._system_entry("audit.resumed", {"after": self.failure})]
                 before = self._position.path if self._position else None
                 self._append(entries)
                 self._lost = 0
                 if before is not None and self._position and self._position.path != before:
                     self._prune_after_rotation()
         except (OSError, StorageFailedError, LockedError) as exc:
-            failure = self._failed(exc, len(batch))
+            failure = self._record_failure(exc, len(batch))
             for pending in batch:
                 pending.error = failure
             return
@@ -329,7 +333,7 @@ class AuditLog:
             pending.written = True
         _RECORDS.inc(by=len(batch))
 
-    def _end_has_moved(self) -> bool:
+    def _is_position_stale(self) -> bool:
         """Return whether the cached end position no longer matches the log on disk."""
         position = self._position
         if position is None or position.path is None or position.fresh:
@@ -351,12 +355,12 @@ class AuditLog:
         position, warnings, events = recover(self._data, self.head)
         self._position = position
         if events:
-            self._append([self._event(action, details) for action, details in events])
+            self._append([self._system_entry(action, details) for action, details in events])
         return warnings
 
-    def _event(self, action: str, details: dict[str, Any]) -> Entry:
+    def _system_entry(self, action: str, details: dict[str, Any]) -> Entry:
         return Entry(
-            documents.to_text(self._now()), action, "system", "audit", "success", "", details
+            documents.format_time(self._now()), action, "system", "audit", "success", "", details
         )
 
     def _append(self, entries: list[Entry]) -> None:
@@ -408,25 +412,25 @@ class AuditLog:
         """Delete expired audit log files. The caller must hold the lock."""
         if self._keep_files <= 0 and self._keep_days <= 0:
             return
-        old, stays = find_old(
+        old, blocker = find_expired(
             self.directory, self._keep_files, self._keep_days * 86400.0, self._now()
         )
         if old:
             # Record first: a file that is recorded as pruned but still exists is harmless.
             files = [file.document() for file in old]
-            self._append([self._event(PRUNED, {"files": files})])
+            self._append([self._system_entry(PRUNED, {"files": files})])
             for file in old:
                 file.path.unlink()
             fsync_directory(self.directory)
             _LOG.info("removed expired audit log files", extra={"files": len(old)})
-        if stays and stays != self._kept_though_old:
+        if blocker and blocker != self._prune_blocker:
             _LOG.warning(
                 "expired audit log files were not removed because the log was modified: %s; run `novacron audit verify` and move the corrupt files elsewhere",
-                stays,
+                blocker,
             )
-        self._kept_though_old = stays
+        self._prune_blocker = blocker
 
-    def _failed(
+    def _record_failure(
         self, exc: OSError | StorageFailedError | LockedError, records: int
     ) -> StorageFailedError:
         self.close_blocking()
@@ -450,14 +454,14 @@ class AuditLog:
         return failure
 
 
-def _masked(value: Any, mask: Callable[[str], str]) -> Any:
+def _redact(value: Any, mask: Callable[[str], str]) -> Any:
     if isinstance(value, str):
         return mask(value)
     if isinstance(value, dict):
         return {
-            mask(name) if isinstance(name, str) else name: _masked(inner, mask)
+            mask(name) if isinstance(name, str) else name: _redact(inner, mask)
             for name, inner in value.items()
         }
     if isinstance(value, list | tuple):
-        return [_masked(inner, mask) for inner in value]
+        return [_redact(inner, mask) for inner in value]
     return value

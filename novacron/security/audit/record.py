@@ -12,15 +12,15 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from novacron.documents import canonical
+from novacron.documents import canonical_json
 from novacron.errors import LocalProtocolError, SecurityError
 
 GENESIS = "0" * 64
 """``prev`` of the first record."""
-LONGEST_LINE = 128 * 1024
+MAX_LINE_BYTES = 128 * 1024
 """Bounds how much of a file's end is read to find its last record."""
-_LONGEST_FIELD = 1024
-_LONGEST_DETAILS = LONGEST_LINE - 1024 - 5 * 12 * _LONGEST_FIELD
+_MAX_FIELD_LENGTH = 1024
+_MAX_DETAILS_BYTES = MAX_LINE_BYTES - 1024 - 5 * 12 * _MAX_FIELD_LENGTH
 """The space left if every character of the five text fields is a 12-byte escaped surrogate pair."""
 
 COLUMNS = (
@@ -61,37 +61,37 @@ class Entry:
         details: Mapping[str, Any],
     ) -> None:
         try:
-            encoded = canonical(dict(details))
+            encoded = canonical_json(dict(details))
         except (TypeError, ValueError, RecursionError) as exc:
             raise AuditRecordError(
                 f"cannot record the action {action}", why="the details are not JSON-serializable"
             ) from exc
-        if len(encoded) > _LONGEST_DETAILS:
+        if len(encoded) > _MAX_DETAILS_BYTES:
             kept: Any = {"left_out_bytes": len(encoded)}
         else:
             # Decoded again: a later change to the caller's objects must not change the record.
             kept = json.loads(encoded)
         self.fields: dict[str, Any] = {
             "time": time,
-            "action": _text(action),
-            "actor": _text(actor),
-            "target": _text(target),
-            "outcome": _text(outcome),
-            "source": _text(source),
+            "action": _sanitize_field(action),
+            "actor": _sanitize_field(actor),
+            "target": _sanitize_field(target),
+            "outcome": _sanitize_field(outcome),
+            "source": _sanitize_field(source),
             "details": kept,
         }
 
 
-def _text(value: str) -> str:
+def _sanitize_field(value: str) -> str:
     # Escape lone surrogates (from non-UTF-8 file names), which cannot be exported.
-    return value[:_LONGEST_FIELD].encode("utf-8", "backslashreplace").decode()
+    return value[:_MAX_FIELD_LENGTH].encode("utf-8", "backslashreplace").decode()
 
 
 def seal(entry: Entry, seq: int, prev: str) -> tuple[bytes, str]:
     """Chain *entry* to the hash *prev* as record *seq*; return its log line and hash."""
     record = {**entry.fields, "seq": seq, "prev": prev}
-    hash = hashlib.sha256(canonical(record)).hexdigest()
-    return canonical({**record, "hash": hash}) + b"\n", hash
+    hash = hashlib.sha256(canonical_json(record)).hexdigest()
+    return canonical_json({**record, "hash": hash}) + b"\n", hash
 
 
 def parse(line: bytes) -> dict[str, Any]:
@@ -109,12 +109,12 @@ def parse(line: bytes) -> dict[str, Any]:
     if type(record["seq"]) is not int or not isinstance(record["hash"], str):
         raise ValueError("a field has the wrong type")
     try:
-        same = canonical(record) == line
+        same = canonical_json(record) == line
     except (ValueError, RecursionError):
         same = False
     if not same:
         raise ValueError("the record was rewritten in a non-canonical encoding")
     bare = {name: value for name, value in record.items() if name != "hash"}
-    if hashlib.sha256(canonical(bare)).hexdigest() != record["hash"]:
+    if hashlib.sha256(canonical_json(bare)).hexdigest() != record["hash"]:
         raise ValueError("the record was modified: hash mismatch")
     return record

@@ -16,7 +16,7 @@ from novacron.durable import fsync_directory, write_durably
 from novacron.record import Record
 from novacron.security.audit.files import audit_files, first_seq, last_record, tail
 from novacron.security.audit.head import AuditHead, HeadSlot
-from novacron.security.audit.record import GENESIS, LONGEST_LINE, parse
+from novacron.security.audit.record import GENESIS, MAX_LINE_BYTES, parse
 
 Events = list[tuple[str, dict[str, Any]]]
 
@@ -52,9 +52,9 @@ def recover(data: DataDirectory, head: AuditHead) -> tuple[AuditPosition, list[s
     if not files and slot is None and not damaged_head:
         return AuditPosition(None, 0, 0, GENESIS, 0), warnings, events
 
-    files = _cut_torn_line(data, files, warnings, events)
+    files = _quarantine_torn_line(data, files, warnings, events)
     generation = slot.generation if slot else 0
-    reason, last_seq, last_hash = _end(files, slot)
+    reason, last_seq, last_hash = _check_end(files, slot)
     last = files[-1] if files else None
     if reason:
         # Skip past every sequence number seen, so that none is reused.
@@ -76,7 +76,7 @@ def recover(data: DataDirectory, head: AuditHead) -> tuple[AuditPosition, list[s
     return AuditPosition(last, size, last_seq, last_hash, generation), warnings, events
 
 
-def _end(files: list[Path], slot: HeadSlot | None) -> tuple[str, int, str]:
+def _check_end(files: list[Path], slot: HeadSlot | None) -> tuple[str, int, str]:
     """Check the end of the log; return the fault (empty if none) and the last seq and hash."""
     if not files:
         if slot is not None and slot.seq > 0:
@@ -116,7 +116,7 @@ def _end(files: list[Path], slot: HeadSlot | None) -> tuple[str, int, str]:
     return "", seq, hash
 
 
-def _cut_torn_line(
+def _quarantine_torn_line(
     data: DataDirectory, files: list[Path], warnings: list[str], events: Events
 ) -> list[Path]:
     """Quarantine an incomplete last line of the log, and delete the last file if it is empty."""
@@ -125,7 +125,7 @@ def _cut_torn_line(
     path = files[-1]
     with path.open("rb+") as file:
         size = file.seek(0, os.SEEK_END)
-        start = max(0, size - 2 * LONGEST_LINE)
+        start = max(0, size - 2 * MAX_LINE_BYTES)
         file.seek(start)
         end = file.read()
         keep = start + end.rfind(b"\n") + 1

@@ -13,16 +13,16 @@ from typing import Any
 from novacron import documents
 from novacron.record import Record
 from novacron.security.audit.files import audit_files, first_seq, last_record, tail
-from novacron.security.audit.record import LONGEST_LINE, parse
+from novacron.security.audit.record import MAX_LINE_BYTES, parse
 
 ACTION = "audit.pruned"
 RESTARTED = "audit.restarted"
 
-MOST_AT_ONCE = 100
+MAX_FILES_PER_PRUNE = 100
 """Each file takes about 200 bytes of the record. The rest wait for the next pass."""
 
 
-class Old(Record):
+class ExpiredFile(Record):
     """An audit log file that is due for deletion."""
 
     path: Path
@@ -38,9 +38,9 @@ class Old(Record):
         }
 
 
-def find_old(
+def find_expired(
     directory: Path, keep_files: int, keep_seconds: float, now: float
-) -> tuple[list[Old], str]:
+) -> tuple[list[ExpiredFile], str]:
     """Return the expired log files, oldest first, and the fault that blocks pruning, if any.
 
     Args:
@@ -51,8 +51,8 @@ def find_old(
       OSError: A file cannot be read.
     """
     files = audit_files(directory)
-    old: list[Old] = []
-    for index, path in enumerate(files[:-1][:MOST_AT_ONCE]):
+    old: list[ExpiredFile] = []
+    for index, path in enumerate(files[:-1][:MAX_FILES_PER_PRUNE]):
         surplus = keep_files > 0 and len(files) - index > keep_files
         if not surplus and keep_seconds <= 0:
             break
@@ -60,20 +60,20 @@ def find_old(
             last = last_record(path, tail(path))
         except ValueError as exc:
             return old, str(exc)
-        if not surplus and now - documents.from_text(last["time"]) <= keep_seconds:
+        if not surplus and now - documents.parse_time(last["time"]) <= keep_seconds:
             break
         try:
-            following = _first(files[index + 1])
+            following = _read_first_record(files[index + 1])
         except ValueError as exc:
             return old, f"the first line of {files[index + 1].name} is corrupt ({exc})"
         # A restarted log breaks the chain by design, and its first record says so.
         if following["prev"] != last["hash"] and following["action"] != RESTARTED:
             return old, f"the hash chain is broken between {path.name} and {files[index + 1].name}"
-        old.append(Old(path, last["seq"], last["hash"]))
+        old.append(ExpiredFile(path, last["seq"], last["hash"]))
     return old, ""
 
 
-def boundaries(record: dict[str, Any]) -> list[tuple[int, str]]:
+def pruned_boundaries(record: dict[str, Any]) -> list[tuple[int, str]]:
     """Return the last seq and hash of each file named in an ``audit.pruned`` record."""
     if record["action"] != ACTION:
         return []
@@ -87,7 +87,7 @@ def boundaries(record: dict[str, Any]) -> list[tuple[int, str]]:
     ]
 
 
-def _first(path: Path) -> dict[str, Any]:
+def _read_first_record(path: Path) -> dict[str, Any]:
     with path.open("rb") as file:
-        line = file.readline(LONGEST_LINE)
+        line = file.readline(MAX_LINE_BYTES)
     return parse(line.removesuffix(b"\n"))

@@ -10,16 +10,16 @@ from pathlib import Path
 from typing import IO, Any
 
 from novacron.record import Record
-from novacron.security.audit.checkpoints import AuditCheckpoint, Comparison
-from novacron.security.audit.export import is_csv, line_of_row
+from novacron.security.audit.checkpoints import AuditCheckpoint, CheckpointVerifier
+from novacron.security.audit.export import is_csv, row_to_line
 from novacron.security.audit.files import audit_files, first_seq
 from novacron.security.audit.head import AuditHead, HeadSlot
-from novacron.security.audit.record import GENESIS, LONGEST_LINE, parse
-from novacron.security.audit.retention import boundaries
-from novacron.security.storage import disk_errors, held
+from novacron.security.audit.record import GENESIS, MAX_LINE_BYTES, parse
+from novacron.security.audit.retention import pruned_boundaries
+from novacron.security.storage import disk_errors, file_lock
 
-_ATTEMPTS = 3
-_MOST_PROBLEMS = 100
+_MAX_ATTEMPTS = 3
+_MAX_PROBLEMS = 100
 
 
 class Problem(Record):
@@ -59,7 +59,7 @@ class Verification:
         return not self.problems
 
     def add(self, file: str, line: int, seq: int | None, text: str) -> None:
-        if len(self.problems) < _MOST_PROBLEMS:
+        if len(self.problems) < _MAX_PROBLEMS:
             self.problems.append(Problem(file, line, seq, text))
 
     def document(self) -> dict[str, Any]:
@@ -91,7 +91,7 @@ def verify(
       StorageFailedError: A file cannot be read.
     """
     with disk_errors("read", directory):
-        for _ in range(_ATTEMPTS - 1):
+        for _ in range(_MAX_ATTEMPTS - 1):
             with contextlib.suppress(FileNotFoundError):  # the oldest file was pruned meanwhile
                 return _verify(directory, head, after, filtered, anchors)
         return _verify(directory, head, after, filtered, anchors)
@@ -105,12 +105,12 @@ def _verify(
     anchors: Sequence[AuditCheckpoint] | None,
 ) -> Verification:
     result = Verification()
-    compared = None if anchors is None else Comparison(anchors, after)
+    compared = None if anchors is None else CheckpointVerifier(anchors, after)
     lock = directory / "lock"
     # Snapshot the file sizes, to ignore concurrent appends.
-    with held(lock) if head is not None and lock.exists() else contextlib.nullcontext():
+    with file_lock(lock) if head is not None and lock.exists() else contextlib.nullcontext():
         slot, problem = _read_head(head)
-        ends = [(path, path.stat().st_size) for path in _files(directory)]
+        ends = [(path, path.stat().st_size) for path in _files_to_verify(directory)]
     if problem:
         result.add("head", 0, None, problem)
     expected_seq, expected_prev = (1, GENESIS) if after == 0 else (after + 1, None)
@@ -119,7 +119,7 @@ def _verify(
     for path, end in ends:
         result.files += 1
         number = 0
-        for number, line, terminated in _lines(path, end):
+        for number, line, terminated in _read_lines(path, end):
             # Derive the sequence number from the position, since the line may be corrupt.
             known = first_seq(path) + number - 1 <= after
             if not terminated and not known:
@@ -148,7 +148,7 @@ def _verify(
                 # Checked at the end: a later record may show that the earlier ones were pruned.
                 beginning = record
                 expected_seq, expected_prev = seq, None
-            _check_link(result, path.name, number, record, expected_seq, expected_prev)
+            _check_chain_link(result, path.name, number, record, expected_seq, expected_prev)
             if number == 1 and path != directory and first_seq(path) != seq:
                 result.add(
                     path.name, 1, seq, f"the file name does not match its first record, {seq}"
@@ -156,14 +156,14 @@ def _verify(
             if slot is not None and seq == slot.seq and record["hash"] != slot.hash:
                 result.add(path.name, number, seq, "the record's hash does not match the head")
             if compared is not None:
-                compared.see(seq, record["hash"])
-            noted.update(boundaries(record))
+                compared.add_record(seq, record["hash"])
+            noted.update(pruned_boundaries(record))
             result.records += 1
             result.first_seq = seq if result.first_seq is None else result.first_seq
             result.last_seq, result.last_hash = seq, record["hash"]
             expected_seq, expected_prev = seq + 1, record["hash"]
     if beginning is not None:
-        _judge_beginning(result, ends[0][0], beginning, noted)
+        _check_log_start(result, ends[0][0], beginning, noted)
     last = result.last_seq if result.last_seq is not None else after
     if slot is not None and last < slot.seq:
         result.add(
@@ -173,13 +173,13 @@ def _verify(
             f"records {last + 1} to {slot.seq} are missing at the end of the log",
         )
     if compared is not None:
-        result.anchors, misfits = compared.judge(result.first_seq, last, filtered=filtered)
+        result.anchors, misfits = compared.summarize(result.first_seq, last, filtered=filtered)
         for seq, text in misfits:
             result.add(f"anchor of record {seq}" if seq else "anchors", 0, seq or None, text)
     return result
 
 
-def _judge_beginning(
+def _check_log_start(
     result: Verification, path: Path, first: dict[str, Any], noted: set[tuple[int, str]]
 ) -> None:
     before = first["seq"] - 1
@@ -190,11 +190,11 @@ def _judge_beginning(
     result.add(path.name, 1, first["seq"], f"preceding records are missing: {missing}")
 
 
-def _files(directory: Path) -> list[Path]:
+def _files_to_verify(directory: Path) -> list[Path]:
     return [directory] if directory.is_file() else audit_files(directory)
 
 
-def _check_link(
+def _check_chain_link(
     result: Verification,
     file: str,
     number: int,
@@ -224,18 +224,18 @@ def _read_head(head: AuditHead | None) -> tuple[HeadSlot | None, str]:
     return found, ""
 
 
-def _lines(path: Path, end: int) -> Iterator[tuple[int, bytes, bool]]:
+def _read_lines(path: Path, end: int) -> Iterator[tuple[int, bytes, bool]]:
     """Yield (line number, content, is terminated) for each line in the first *end* bytes."""
     number = 0
     with path.open("rb") as file:
-        if is_csv(file.readline(LONGEST_LINE)):
-            yield from _rows(file)
+        if is_csv(file.readline(MAX_LINE_BYTES)):
+            yield from _read_csv_lines(file)
             return
         file.seek(0)
         left = end
         while left > 0:
             # Bounded: a damaged file may be one line of gigabytes.
-            line = file.readline(min(left, LONGEST_LINE))
+            line = file.readline(min(left, MAX_LINE_BYTES))
             if not line:
                 return
             left -= len(line)
@@ -246,13 +246,13 @@ def _lines(path: Path, end: int) -> Iterator[tuple[int, bytes, bool]]:
                 yield number, line, left > 0
 
 
-def _rows(file: IO[bytes]) -> Iterator[tuple[int, bytes, bool]]:
+def _read_csv_lines(file: IO[bytes]) -> Iterator[tuple[int, bytes, bool]]:
     """Yield the rows of a CSV export as log lines. The header must already have been read."""
     text = io.TextIOWrapper(file, "utf-8", "replace", newline="")
-    csv.field_size_limit(LONGEST_LINE)
+    csv.field_size_limit(MAX_LINE_BYTES)
     try:
         for number, row in enumerate(csv.reader(text), 2):
-            yield number, line_of_row(row), True
+            yield number, row_to_line(row), True
     except csv.Error:
         yield 0, b"", True
     finally:

@@ -31,16 +31,16 @@ if TYPE_CHECKING:
 
     from novacron.config.schema import SecuritySettings
 
-_CIPHERTEXT = 1
-_HEADER = 9
-_NONCE = 12
-_TAG = 16
-_DAY = 86400.0
+_CIPHERTEXT_VERSION = 1
+_HEADER_BYTES = 9
+_NONCE_BYTES = 12
+_TAG_BYTES = 16
+_DAY_SECONDS = 86400.0
 
-MESSAGE_LIMIT = 2**32
-MESSAGE_BLOCK = 2**20
+MAX_MESSAGES_PER_KEY = 2**32
+MESSAGES_PER_BLOCK = 2**20
 """One file write per million messages; a restart wastes at most one of a key's 4096 blocks."""
-LARGEST_PLAINTEXT = 2**30
+MAX_PLAINTEXT_BYTES = 2**30
 """Well below GCM's limit of 2**36 - 32 and the library's limit of 2**31 - 1."""
 
 
@@ -62,20 +62,20 @@ class Keyring(StoredKeyring):
         now: Callable[[], float] = time.time,
     ) -> None:
         super().__init__(directory, reference, options=options, environ=environ)
-        self._rotation = rotation_days * _DAY
+        self._rotation_seconds = rotation_days * _DAY_SECONDS
         self._now = now
 
     @classmethod
-    def of(
+    def from_settings(
         cls,
         settings: SecuritySettings,
         directory: DataDirectory,
         *,
-        insist: bool = False,
+        retry_pin: bool = False,
         now: Callable[[], float] = time.time,
     ) -> Keyring:
         """Create an unopened keyring from the security settings."""
-        options = ModuleOptions.of(settings, directory, insist)
+        options = ModuleOptions.from_settings(settings, directory, retry_pin)
         return cls(
             directory, settings.master_key, settings.key_rotation_days, options=options, now=now
         )
@@ -92,10 +92,10 @@ class Keyring(StoredKeyring):
             written.
         """
         with self._mutex:
-            if documents.stamp(self.path) is not None:
+            if documents.file_stamp(self.path) is not None:
                 self._load()
                 if create and (not self._slots or self._source.next_path.exists()):
-                    self.settle()
+                    self.finish_rotation()
                 return False
             if self._first_boot_done():
                 raise KeyringError(
@@ -112,21 +112,21 @@ class Keyring(StoredKeyring):
                 )
             with self._exclusive():
                 source = self._source
-                master = source.create() if source.missing() else source.read()
+                master = source.create() if source.is_missing() else source.read()
                 self._ring = RingKey.new()
                 self._slots = [master.seal(self._ring)]
                 self._keys = {}
                 # The first boot encrypts immediately, so reserving now saves a write.
-                self._keys[self._add_key()].reserved = MESSAGE_BLOCK
+                self._keys[self._add_key()].reserved = MESSAGES_PER_BLOCK
                 self._write()
-                self._budget = MESSAGE_BLOCK
+                self._budget = MESSAGES_PER_BLOCK
             return True
 
     def check(self) -> None:
         """Check that :meth:`open` would find its keys, and raise as it would. Blocks; read-only."""
-        if documents.stamp(self.path) is not None or self._first_boot_done():
+        if documents.file_stamp(self.path) is not None or self._first_boot_done():
             self.open(create=False)
-        elif not self._source.missing():
+        elif not self._source.is_missing():
             self._source.read()
 
     def _first_boot_done(self) -> bool:
@@ -145,21 +145,21 @@ class Keyring(StoredKeyring):
           KeyringError: The plaintext is too large, or the keyring is not open.
           StorageFailedError: A new block of messages could not be reserved.
         """
-        if len(plaintext) > LARGEST_PLAINTEXT:
+        if len(plaintext) > MAX_PLAINTEXT_BYTES:
             raise KeyringError(
                 "cannot encrypt the value",
-                why=f"the value is larger than {LARGEST_PLAINTEXT} bytes",
+                why=f"the value is larger than {MAX_PLAINTEXT_BYTES} bytes",
                 remedy="encrypt the value in chunks",
             )
         with self._mutex:
-            self._look()
+            self._try_refresh()
             if self._budget == 0:
-                self._reserve()
+                self._reserve_messages()
             self._budget -= 1
             key = self._keys[self._active]
             cipher = self._cipher(key)
-        header = bytes((_CIPHERTEXT,)) + bytes.fromhex(key.id)
-        nonce = os.urandom(_NONCE)
+        header = bytes((_CIPHERTEXT_VERSION,)) + bytes.fromhex(key.id)
+        nonce = os.urandom(_NONCE_BYTES)
         return header + nonce + cipher.encrypt(nonce, plaintext, header + context)
 
     def decrypt(self, ciphertext: bytes, context: bytes) -> bytes:
@@ -170,13 +170,19 @@ class Keyring(StoredKeyring):
         """
         from cryptography.exceptions import InvalidTag
 
-        if len(ciphertext) < _HEADER + _NONCE + _TAG or ciphertext[0] != _CIPHERTEXT:
+        if (
+            len(ciphertext) < _HEADER_BYTES + _NONCE_BYTES + _TAG_BYTES
+            or ciphertext[0] != _CIPHERTEXT_VERSION
+        ):
             raise KeyringError(
                 "cannot decrypt a value",
                 why="the ciphertext is truncated or has an unsupported version",
                 remedy="restore the value, or run the version that wrote it",
             )
-        header, nonce = ciphertext[:_HEADER], ciphertext[_HEADER : _HEADER + _NONCE]
+        header, nonce = (
+            ciphertext[:_HEADER_BYTES],
+            ciphertext[_HEADER_BYTES : _HEADER_BYTES + _NONCE_BYTES],
+        )
         id = header[1:].hex()
         with self._mutex:
             if id not in self._keys:
@@ -190,7 +196,9 @@ class Keyring(StoredKeyring):
                 )
             cipher = self._cipher(key)
         try:
-            return cipher.decrypt(nonce, ciphertext[_HEADER + _NONCE :], header + context)
+            return cipher.decrypt(
+                nonce, ciphertext[_HEADER_BYTES + _NONCE_BYTES :], header + context
+            )
         except InvalidTag:
             raise KeyringError(
                 "cannot decrypt a value",
@@ -203,7 +211,7 @@ class Keyring(StoredKeyring):
             from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
             try:
-                key.cipher = AESGCM(self._opened().unwrap(key.wrapped, key.context()))
+                key.cipher = AESGCM(self._require_ring_key().unwrap(key.wrapped, key.context()))
             except ValueError:
                 raise KeyringError(
                     f"cannot use the data key {key.id}",
@@ -214,18 +222,18 @@ class Keyring(StoredKeyring):
 
     # --- Rotation -------------------------------------------------------------------------------
 
-    def due(self) -> bool:
+    def is_rotation_due(self) -> bool:
         """Return whether the active data key has reached its age or message limit."""
         key = self._view.active
         if key is None:
             return False
-        old = self._now() - key.created >= self._rotation
-        return old or key.reserved + MESSAGE_BLOCK > MESSAGE_LIMIT
+        old = self._now() - key.created >= self._rotation_seconds
+        return old or key.reserved + MESSAGES_PER_BLOCK > MAX_MESSAGES_PER_KEY
 
     def rotate(self) -> str:
         """Create and activate a new data key, and return its id. Blocks."""
         with self._exclusive():
-            self._begin()
+            self._prepare_update()
             id = self._add_key()
             self._write()
             return id
@@ -233,7 +241,7 @@ class Keyring(StoredKeyring):
     def rotate_if_due(self) -> str | None:
         with self._mutex:
             self._refresh()
-            return self.rotate() if self.due() else None
+            return self.rotate() if self.is_rotation_due() else None
 
     def status(self) -> dict[str, Any]:
         """Return the key ids and creation times, without key material.
@@ -246,11 +254,11 @@ class Keyring(StoredKeyring):
             "master_key": self._source.reference,
             "opened_by": list(view.opened_by) or [self._source.reference],
             "active": "" if view.active is None else view.active.id,
-            "rotation_due": self.due(),
+            "rotation_due": self.is_rotation_due(),
             "keys": [
                 {
                     "id": key.id,
-                    "created": documents.to_text(key.created),
+                    "created": documents.format_time(key.created),
                     "messages_reserved": key.reserved,
                     "active": key is view.active,
                 }
@@ -263,17 +271,17 @@ class Keyring(StoredKeyring):
     def _add_key(self) -> str:
         id = secrets.token_hex(8)
         key = DataKey(id, self._now(), b"", 0)
-        key.wrapped = self._opened().wrap(secrets.token_bytes(32), key.context())
+        key.wrapped = self._require_ring_key().wrap(secrets.token_bytes(32), key.context())
         self._keys[id] = key
         self._active = id
         self._budget = 0
         return id
 
-    def _reserve(self) -> None:
+    def _reserve_messages(self) -> None:
         with self._exclusive():
-            self._begin()
-            if self._keys[self._active].reserved + MESSAGE_BLOCK > MESSAGE_LIMIT:
+            self._prepare_update()
+            if self._keys[self._active].reserved + MESSAGES_PER_BLOCK > MAX_MESSAGES_PER_KEY:
                 self._add_key()
-            self._keys[self._active].reserved += MESSAGE_BLOCK
+            self._keys[self._active].reserved += MESSAGES_PER_BLOCK
             self._write()
-            self._budget = MESSAGE_BLOCK
+            self._budget = MESSAGES_PER_BLOCK

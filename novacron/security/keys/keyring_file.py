@@ -19,8 +19,8 @@ from novacron.security.storage import disk_errors
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-FORMAT = 2
-_MOST_SLOTS = 2
+FORMAT_VERSION = 2
+_MAX_SLOTS = 2
 
 
 class DataKey:
@@ -41,7 +41,7 @@ class DataKey:
     def context(self) -> bytes:
         return b"novacron data key " + self.id.encode()
 
-    def rewrapped(self, old: RingKey, new: RingKey) -> DataKey:
+    def rewrap(self, old: RingKey, new: RingKey) -> DataKey:
         """Return this data key wrapped by *new*. Raises ValueError if *old* cannot unwrap it."""
         context = self.context()
         wrapped = new.wrap(old.unwrap(self.wrapped, context), context)
@@ -52,7 +52,7 @@ class DataKey:
     def document(self) -> dict[str, Any]:
         return {
             "id": self.id,
-            "created": documents.to_text(self.created),
+            "created": documents.format_time(self.created),
             "wrapped": base64.b64encode(self.wrapped).decode(),
             "reserved": self.reserved,
         }
@@ -65,21 +65,21 @@ class KeyringContent:
 
     def __init__(self, body: dict[str, Any]) -> None:
         version = body.get("version")
-        if version not in (1, FORMAT):
-            raise ValueError(f"unsupported format version, expected {FORMAT}")
+        if version not in (1, FORMAT_VERSION):
+            raise ValueError(f"unsupported format version, expected {FORMAT_VERSION}")
         self.mac = str(body.pop("mac", ""))
-        self.signed = documents.canonical(body)
+        self.signed = documents.canonical_json(body)
         self.active = str(body["active"])
         self.check = str(body["check"]) if version == 1 else ""
         """Version 1 only: identifies the master key."""
         self.slots: list[Slot] = [dict(slot) for slot in body["slots"]] if version != 1 else []
-        if version != 1 and not 1 <= len(self.slots) <= _MOST_SLOTS:
+        if version != 1 and not 1 <= len(self.slots) <= _MAX_SLOTS:
             raise ValueError("invalid number of master key slots")
         self.keys: dict[str, DataKey] = {}
         for entry in body["keys"]:
             key = DataKey(
                 str(entry["id"]),
-                documents.from_text(entry["created"]),
+                documents.parse_time(entry["created"]),
                 base64.b64decode(entry["wrapped"], validate=True),
                 int(entry["reserved"]),
             )
@@ -89,8 +89,8 @@ class KeyringContent:
         if self.active not in self.keys:
             raise ValueError("the active key is missing")
 
-    def authentic(self, ring: RingKey) -> bool:
-        return ring.authentic(self.signed, self.mac)
+    def is_authentic(self, ring: RingKey) -> bool:
+        return ring.verify_mac(self.signed, self.mac)
 
 
 def read(path: Path) -> KeyringContent:
@@ -114,13 +114,13 @@ def read(path: Path) -> KeyringContent:
         ) from exc
 
 
-def encoded(ring: RingKey, slots: list[Slot], active: str, keys: dict[str, DataKey]) -> bytes:
+def serialize(ring: RingKey, slots: list[Slot], active: str, keys: dict[str, DataKey]) -> bytes:
     """Serialize the keyring, with its MAC, for writing to disk."""
     body: dict[str, Any] = {
-        "version": FORMAT,
+        "version": FORMAT_VERSION,
         "active": active,
         "slots": [dict(slot) for slot in slots],
         "keys": [key.document() for key in keys.values()],
     }
-    body["mac"] = ring.authenticate(documents.canonical(body))
+    body["mac"] = ring.compute_mac(documents.canonical_json(body))
     return documents.encode(body)

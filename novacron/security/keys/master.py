@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 Slot = Mapping[str, Any]
 
 _CONTEXT = "novacron ring key v2"
-_NONCE = 16
+_NONCE_BYTES = 16
 
 
 class ModuleOptions(Record):
@@ -34,16 +34,18 @@ class ModuleOptions(Record):
     module: str | None = None
     pin: str | None = None
     """A secret reference to the PIN."""
-    timeout: float = 10.0
-    refusals: Path | None = None
+    timeout_seconds: float = 10.0
+    rejected_pins_path: Path | None = None
     """The file that records which tokens rejected which PIN."""
-    insist: bool = False
+    retry_pin: bool = False
     """Whether to try a previously rejected PIN, for interactive commands."""
 
     @classmethod
-    def of(cls, settings: SecuritySettings, directory: DataDirectory, insist: bool = False) -> Self:
+    def from_settings(
+        cls, settings: SecuritySettings, directory: DataDirectory, retry_pin: bool = False
+    ) -> Self:
         given = settings.pkcs11_module, settings.pkcs11_pin, settings.pkcs11_timeout
-        return cls(*given, directory.secrets / "pin-refused.json", insist)
+        return cls(*given, directory.secrets / "pin-refused.json", retry_pin)
 
 
 class MasterKey(ABC):
@@ -72,7 +74,7 @@ class MasterKey(ABC):
         A modified slot does not match. Raises like :meth:`seal`.
         """
 
-    def legacy(self) -> RingKey | None:
+    def legacy_ring_key(self) -> RingKey | None:
         """Return the ring key for a version 1 keyring; only local master keys have one."""
         return None
 
@@ -95,35 +97,38 @@ class LocalMasterKey(MasterKey):
         self._check = derive(key, b"novacron master check v2").hex()
 
     def seal(self, ring: RingKey) -> Slot:
-        nonce = os.urandom(_NONCE)
-        masked = self._masked(nonce, ring.key)
+        nonce = os.urandom(_NONCE_BYTES)
+        masked = self._xor_keystream(nonce, ring.key)
         return {
             "kind": self.kind,
             "reference": self.reference,
             "check": self._check,
-            "sealed": base64.b64encode(nonce + masked + self._tag(nonce + masked)).decode(),
+            "sealed": base64.b64encode(nonce + masked + self._compute_mac(nonce + masked)).decode(),
         }
 
     def unseal(self, slots: Sequence[Slot]) -> tuple[int, RingKey] | None:
         for index, slot in enumerate(slots):
             if slot.get("kind") != self.kind or slot.get("check") != self._check:
                 continue
-            sealed = _bytes(slot)
-            nonce, masked = sealed[:_NONCE], sealed[_NONCE : _NONCE + RING_KEY_BYTES]
+            sealed = _decode_sealed(slot)
+            nonce, masked = (
+                sealed[:_NONCE_BYTES],
+                sealed[_NONCE_BYTES : _NONCE_BYTES + RING_KEY_BYTES],
+            )
             if hmac.compare_digest(
-                self._tag(nonce + masked), sealed[_NONCE + RING_KEY_BYTES :]
+                self._compute_mac(nonce + masked), sealed[_NONCE_BYTES + RING_KEY_BYTES :]
             ) and (len(masked) == RING_KEY_BYTES):
-                return index, RingKey(self._masked(nonce, masked))
+                return index, RingKey(self._xor_keystream(nonce, masked))
         return None
 
-    def legacy(self) -> RingKey:
+    def legacy_ring_key(self) -> RingKey:
         return self._legacy
 
-    def _masked(self, nonce: bytes, data: bytes) -> bytes:
+    def _xor_keystream(self, nonce: bytes, data: bytes) -> bytes:
         mask = derive(self._mask, nonce)
         return bytes(a ^ b for a, b in zip(mask, data, strict=True))
 
-    def _tag(self, data: bytes) -> bytes:
+    def _compute_mac(self, data: bytes) -> bytes:
         return derive(self._authenticate, data)
 
 
@@ -154,14 +159,14 @@ class ModuleMasterKey(MasterKey):
         ]
         if not mine:
             return None
-        opened = self._module.decrypt([_bytes(slots[index]) for index in mine], _CONTEXT)
+        opened = self._module.decrypt([_decode_sealed(slots[index]) for index in mine], _CONTEXT)
         for index, key in zip(mine, opened, strict=True):
             if key is not None and len(key) == RING_KEY_BYTES:
                 return index, RingKey(key)
         return None
 
 
-def _bytes(slot: Slot) -> bytes:
+def _decode_sealed(slot: Slot) -> bytes:
     try:
         return base64.b64decode(slot["sealed"], validate=True)
     except (KeyError, TypeError, ValueError):

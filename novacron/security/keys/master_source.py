@@ -29,8 +29,8 @@ from novacron.security.storage import disk_errors, write_file
 if TYPE_CHECKING:
     from novacron.security.keys.pkcs11 import KeyModule
 
-_KEY = "security.master_key"
-_MADE_BY_HAND = {
+_CONFIG_KEY = "security.master_key"
+_MANUAL_CREATION_HINTS = {
     "env": (
         "cannot set an environment variable for another process",
         "set the variable in the node's environment to the output of `head -c 32 /dev/urandom | base64`",
@@ -70,31 +70,33 @@ class KeyReference:
                 "cannot read a secret",
                 why="the reference must start with file:, env:, credential: or pkcs11:",
                 remedy="use file:PATH, env:NAME, credential:NAME or pkcs11:token=…;object=…",
-                key=_KEY,
+                key=_CONFIG_KEY,
             )
 
     def open(self) -> MasterKey:
         if self.module is not None:
             return ModuleMasterKey(self.module)
-        data = read_secret(self.text, key=_KEY, environ=self._environ)
+        data = read_secret(self.text, key=_CONFIG_KEY, environ=self._environ)
         return LocalMasterKey(decode_master_key(data, self.text), self.text)
 
-    def make(self) -> dict[str, Any]:
+    def create(self) -> dict[str, Any]:
         """Create the referenced master key and describe it. Never overwrites an existing key."""
         if self._scheme == "file":
             _create_key_file(Path(self._name).expanduser())
             return {"reference": self.text}
         if self.module is None:
-            why, remedy = _MADE_BY_HAND[self._scheme]
+            why, remedy = _MANUAL_CREATION_HINTS[self._scheme]
         elif self.module.uri.object is None:
             why, remedy = "the reference has no key label", "add object=LABEL"
         else:
             return {"reference": self.text, **self.module.generate()}
         what = f"cannot create the master key {self.text}"
-        raise SecretReferenceError(what, why=why, remedy=remedy.format(name=self._name), key=_KEY)
+        raise SecretReferenceError(
+            what, why=why, remedy=remedy.format(name=self._name), key=_CONFIG_KEY
+        )
 
 
-def _new_key() -> bytes:
+def _generate_key() -> bytes:
     """Generate the content of a new master key file, and redact it from logs."""
     text = base64.b64encode(secrets.token_bytes(MASTER_KEY_BYTES))
     register(text)
@@ -110,11 +112,11 @@ def _create_key_file(path: Path) -> None:
                 f"refusing to create the master key {path}",
                 why="the file already exists, and overwriting it would lose the data it protects",
                 remedy="use the existing key, or choose another path",
-                key=_KEY,
+                key=_CONFIG_KEY,
             ) from None
         try:
             with os.fdopen(descriptor, "wb", buffering=0) as file:
-                file.write(_new_key())
+                file.write(_generate_key())
                 os.fsync(descriptor)
             fsync_directory(path.parent)
         except OSError:
@@ -151,18 +153,18 @@ class MasterKeySource:
             return None
         return KeyReference(f"file:{self.next_path}").open()
 
-    def missing(self) -> bool:
+    def is_missing(self) -> bool:
         """Return whether the node manages the master key file and that file does not exist."""
         return self.owned and not self.path.exists()
 
     def create(self, *, next: bool = False) -> MasterKey:
         """Create the master key file, or with *next* the pending key file for a rotation."""
-        text = _new_key()
+        text = _generate_key()
         write_file(self.next_path if next else self.path, text)
         # Use the final path: the pending file is renamed when the rotation completes.
         return LocalMasterKey(base64.b64decode(text), f"file:{self.path}")
 
-    def adopt_next(self) -> None:
+    def promote_next(self) -> None:
         """Replace the master key file with the pending key (idempotent)."""
         with disk_errors("replace", self.path), contextlib.suppress(FileNotFoundError):
             os.rename(self.next_path, self.path)

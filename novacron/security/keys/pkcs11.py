@@ -28,20 +28,20 @@ from novacron.durable import remove_durably
 from novacron.log.redaction import mask
 from novacron.security.errors import SecretReferenceError
 from novacron.security.keys.master import ModuleOptions
-from novacron.security.keys.pkcs11_failures import failure, worth_repeating
+from novacron.security.keys.pkcs11_failures import error_from_response, is_retryable
 from novacron.security.keys.pkcs11_uri import KeyUri
-from novacron.security.keys.references import environment_of_children, read_secret
+from novacron.security.keys.references import child_environment, read_secret
 from novacron.security.storage import disk_errors, write_document
 
 _PROGRAM = Path(__file__).with_name("pkcs11_process.py")
-_GRACE = 1.0
+_KILL_GRACE_SECONDS = 1.0
 """How long to wait for a killed process, whose driver may be stuck in the kernel."""
-_PAUSES = (0.05, 0.2)
+_RETRY_DELAYS_SECONDS = (0.05, 0.2)
 """Short: a restarted HSM needs only a new session, and SoftHSM hides a busy token briefly."""
 _SCRYPT = {"n": 2**14, "r": 8, "p": 1}
 """RFC 7914's third test vector: 50 ms and 16 MiB, paid only after a PIN was rejected."""
 
-_MOST_NOTED = 4
+_MAX_REJECTED_PINS = 4
 """Each entry costs one scrypt per boot; a node has one token, or two during a rotation."""
 
 _abandoned: list[subprocess.Popen[bytes]] = []
@@ -72,7 +72,7 @@ class KeyModule:
           SecretReferenceError: The PIN cannot be read.
         """
         encoded = base64.b64encode(data).decode()
-        (sealed,) = self._ask([{"do": "encrypt", "data": encoded, "context": context}])
+        (sealed,) = self._request([{"do": "encrypt", "data": encoded, "context": context}])
         return base64.b64decode(sealed)
 
     def decrypt(self, sealed: Sequence[bytes], context: str) -> list[bytes | None]:
@@ -80,30 +80,30 @@ class KeyModule:
 
         Raises like :meth:`encrypt`.
         """
-        wanted = [
+        operations = [
             {"do": "decrypt", "data": base64.b64encode(one).decode(), "context": context}
             for one in sealed
         ]
-        return [None if one is None else base64.b64decode(one) for one in self._ask(wanted)]
+        return [None if one is None else base64.b64decode(one) for one in self._request(operations)]
 
     def describe(self) -> dict[str, Any]:
         """Return the public attributes of the token and key. Raises like :meth:`encrypt`."""
-        (found,) = self._ask([{"do": "describe"}])
+        (found,) = self._request([{"do": "describe"}])
         return dict(found)
 
     def generate(self) -> dict[str, Any]:
         """Generate a non-extractable key in the HSM. Raises like :meth:`encrypt`."""
-        (made,) = self._ask([{"do": "generate"}], write=True)
+        (made,) = self._request([{"do": "generate"}], write=True)
         return dict(made)
 
     # --- One request ----------------------------------------------------------------------------
 
-    def _ask(self, operations: Sequence[Operation], *, write: bool = False) -> list[Any]:
+    def _request(self, operations: Sequence[Operation], *, write: bool = False) -> list[Any]:
         options, uri = self._options, self.uri
         module = uri.module_path or options.module
         if not module:
-            raise failure({"failed": "unconfigured"}, "", str(uri))
-        pin = self._pin()
+            raise error_from_response({"failed": "unconfigured"}, "", str(uri))
+        pin = self._read_pin()
         request = {
             "module": module,
             "token": {
@@ -116,29 +116,29 @@ class KeyModule:
             "object": uri.object,
             "id": None if uri.id is None else base64.b64encode(uri.id).decode(),
             "pin": pin,
-            "refused": self._refused(pin),
+            "refused": self._tokens_rejecting(pin),
             "write": write,
             "operations": list(operations),
             "path": [entry for entry in sys.path if os.path.isabs(entry)],
-            "deadline": options.timeout + _GRACE,
+            "deadline": options.timeout_seconds + _KILL_GRACE_SECONDS,
         }
-        deadline = time.monotonic() + options.timeout
-        answer = self._run(request)
-        for pause in _PAUSES:
+        deadline = time.monotonic() + options.timeout_seconds
+        response = self._run_process(request)
+        for pause in _RETRY_DELAYS_SECONDS:
             # Never retry key generation: the first attempt may have succeeded.
-            if write or not worth_repeating(answer) or time.monotonic() >= deadline:
+            if write or not is_retryable(response) or time.monotonic() >= deadline:
                 break
             time.sleep(pause)
-            answer = self._run(request)
-        if "results" in answer:
-            self._forget_refusal(str(answer["serial"]))
-            results: list[Any] = answer["results"]
+            response = self._run_process(request)
+        if "results" in response:
+            self._clear_rejected_pin(str(response["serial"]))
+            results: list[Any] = response["results"]
             return results
-        if answer["failed"] == "pin-wrong" and pin is not None:
-            self._note_refusal(str(answer["serial"]), pin)
-        raise failure(answer, module, str(uri))
+        if response["failed"] == "pin-wrong" and pin is not None:
+            self._record_rejected_pin(str(response["serial"]), pin)
+        raise error_from_response(response, module, str(uri))
 
-    def _run(self, request: Mapping[str, Any]) -> dict[str, Any]:
+    def _run_process(self, request: Mapping[str, Any]) -> dict[str, Any]:
         try:
             # A new session keeps terminal interrupts from reaching the child.
             process = subprocess.Popen(
@@ -146,30 +146,30 @@ class KeyModule:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
-                env=environment_of_children(self._environ),
+                env=child_environment(self._environ),
                 start_new_session=True,
             )
         except OSError as exc:
             return {"failed": "no-process", "detail": exc.strerror or type(exc).__name__}
         try:
             output, errors = process.communicate(
-                json.dumps(request).encode(), timeout=self._options.timeout
+                json.dumps(request).encode(), timeout=self._options.timeout_seconds
             )
         except subprocess.TimeoutExpired:
-            _end(process)
-            return {"failed": "timeout", "detail": f"{self._options.timeout:g}"}
+            _kill_process(process)
+            return {"failed": "timeout", "detail": f"{self._options.timeout_seconds:g}"}
         except BaseException:
-            _end(process)
+            _kill_process(process)
             raise
         try:
             return dict(json.loads(output))
         except ValueError:
-            said = mask(errors.decode("utf-8", "replace").strip().rpartition("\n")[2])
-            return {"failed": "crash", "status": process.returncode, "detail": said}
+            last_line = mask(errors.decode("utf-8", "replace").strip().rpartition("\n")[2])
+            return {"failed": "crash", "status": process.returncode, "detail": last_line}
 
     # --- The PIN --------------------------------------------------------------------------------
 
-    def _pin(self) -> str | None:
+    def _read_pin(self) -> str | None:
         reference = self.uri.pin_source or self._options.pin
         if reference is None:
             return None
@@ -185,22 +185,22 @@ class KeyModule:
                 key=key,
             ) from None
 
-    def _refused(self, pin: str | None) -> list[str]:
+    def _tokens_rejecting(self, pin: str | None) -> list[str]:
         """Return the serial numbers of the tokens known to reject *pin*."""
-        if pin is None or self._options.insist:
+        if pin is None or self._options.retry_pin:
             return []
         return [
             serial
-            for serial, (salt, digest) in self._noted().items()
-            if hmac.compare_digest(_stretched(pin, salt), digest)
+            for serial, (salt, digest) in self._load_rejected_pins().items()
+            if hmac.compare_digest(_hash_pin(pin, salt), digest)
         ]
 
-    def _noted(self) -> dict[str, tuple[bytes, bytes]]:
+    def _load_rejected_pins(self) -> dict[str, tuple[bytes, bytes]]:
         """Return the salt and digest of the PIN that each token rejected, by serial number.
 
         Tracked per token: a rotation may use two tokens, each with its own PIN and retry counter.
         """
-        path = self._options.refusals
+        path = self._options.rejected_pins_path
         try:
             refused = documents.decode(path.read_bytes())["refused"] if path is not None else {}
             return {
@@ -210,28 +210,28 @@ class KeyModule:
         except (OSError, ValueError, KeyError, TypeError, AttributeError):
             return {}
 
-    def _note_refusal(self, serial: str, pin: str) -> None:
-        path = self._options.refusals
+    def _record_rejected_pin(self, serial: str, pin: str) -> None:
+        path = self._options.rejected_pins_path
         if path is None or not path.parent.is_dir():
             return
         salt = secrets.token_bytes(16)
-        others = {one: noted for one, noted in self._noted().items() if one != serial}
-        kept = dict(list(others.items())[-(_MOST_NOTED - 1) :])
-        self._write_noted(path, {**kept, serial: (salt, _stretched(pin, salt))})
+        others = {one: noted for one, noted in self._load_rejected_pins().items() if one != serial}
+        kept = dict(list(others.items())[-(_MAX_REJECTED_PINS - 1) :])
+        self._save_rejected_pins(path, {**kept, serial: (salt, _hash_pin(pin, salt))})
 
-    def _forget_refusal(self, serial: str) -> None:
-        path = self._options.refusals
+    def _clear_rejected_pin(self, serial: str) -> None:
+        path = self._options.rejected_pins_path
         if path is None or not path.exists():
             return
-        noted = self._noted()
+        noted = self._load_rejected_pins()
         refused = noted.pop(serial, None)
         if not noted:
             with disk_errors("remove", path):
                 remove_durably(path)
         elif refused:
-            self._write_noted(path, noted)
+            self._save_rejected_pins(path, noted)
 
-    def _write_noted(self, path: Path, noted: Mapping[str, tuple[bytes, bytes]]) -> None:
+    def _save_rejected_pins(self, path: Path, noted: Mapping[str, tuple[bytes, bytes]]) -> None:
         body = {
             serial: {"salt": salt.hex(), "digest": digest.hex()}
             for serial, (salt, digest) in noted.items()
@@ -239,14 +239,14 @@ class KeyModule:
         write_document(path, {"refused": body})
 
 
-def _stretched(pin: str, salt: bytes) -> bytes:
+def _hash_pin(pin: str, salt: bytes) -> bytes:
     # A rejected PIN is often a typo of the real one, so make its digest slow to brute-force.
     return hashlib.scrypt(pin.encode(), salt=salt, dklen=32, **_SCRYPT)
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def _kill_process(process: subprocess.Popen[bytes]) -> None:
     process.kill()
     try:
-        process.communicate(timeout=_GRACE)
+        process.communicate(timeout=_KILL_GRACE_SECONDS)
     except subprocess.TimeoutExpired:
         _abandoned.append(process)

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from typing import Any
 
 from novacron.errors import NovaCronError
-from novacron.security.errors import KeyModuleAwayError, KeyModuleError
+from novacron.security.errors import KeyModuleError, KeyModuleUnavailableError
 
-Answer = Mapping[str, Any]
+Response = Mapping[str, Any]
 
-_AGAIN = frozenset(
+_RETRYABLE_ERRORS = frozenset(
     {
         "CryptokiNotInitialized",
         "DeviceError",
@@ -26,22 +26,24 @@ _AGAIN = frozenset(
 """Errors that a module returns after its HSM restarts or reconnects."""
 
 
-def worth_repeating(answer: Answer) -> bool:
+def is_retryable(response: Response) -> bool:
     """Return whether a failed PKCS#11 request may succeed in a new session.
 
     A rejected PIN is never retried, because the token would lock.
     """
-    kind = answer.get("failed")
-    return kind == "token-absent" or (kind == "error" and answer.get("error") in _AGAIN)
+    kind = response.get("failed")
+    return kind == "token-absent" or (
+        kind == "error" and response.get("error") in _RETRYABLE_ERRORS
+    )
 
 
-def failure(answer: Answer, module: str, reference: str) -> NovaCronError:
+def error_from_response(response: Response, module: str, reference: str) -> NovaCronError:
     """Build the error for a failed PKCS#11 response about the key *reference*."""
-    error, status, bits, operation = map(answer.get, ("error", "status", "bits", "operation"))
-    label, serial = answer.get("label"), answer.get("serial")
+    error, status, bits, operation = map(response.get, ("error", "status", "bits", "operation"))
+    label, serial = response.get("label"), response.get("serial")
     token = f"{label} (serial {serial})"
-    detail = answer.get("detail") or error or "no details reported"
-    seen = ", ".join(map(repr, answer.get("seen", ()))) or "none"
+    detail = response.get("detail") or error or "no details reported"
+    seen = ", ".join(map(repr, response.get("seen", ()))) or "none"
     failures = {
         "unconfigured": KeyModuleError(
             f"cannot use the key {reference}",
@@ -50,7 +52,7 @@ def failure(answer: Answer, module: str, reference: str) -> NovaCronError:
             "/usr/lib/softhsm/libsofthsm2.so",
             key="security.pkcs11_module",
         ),
-        "no-process": KeyModuleAwayError(
+        "no-process": KeyModuleUnavailableError(
             f"cannot start a process for the PKCS#11 module {module}",
             why=detail,
             remedy="free memory, or reduce this user's process count",
@@ -62,25 +64,25 @@ def failure(answer: Answer, module: str, reference: str) -> NovaCronError:
             remedy="specify the vendor's shared library for this CPU architecture and C library, and install its dependencies (ldd)",
             key="security.pkcs11_module",
         ),
-        "initialize": KeyModuleAwayError(
+        "initialize": KeyModuleUnavailableError(
             f"cannot initialize the PKCS#11 module {module}",
             why=detail,
             remedy="check the module's configuration and environment variables, and that the HSM is reachable; see the runbook hsm-away",
             key="security.pkcs11_module",
         ),
-        "crash": KeyModuleAwayError(
+        "crash": KeyModuleUnavailableError(
             f"cannot use the PKCS#11 module {module}",
             why=f"the module process exited with status {status} without responding ({detail})",
             remedy="check the vendor's log and this module version's known crashes; the node itself is not affected",
             key="security.pkcs11_module",
         ),
-        "error": KeyModuleAwayError(
+        "error": KeyModuleUnavailableError(
             f"cannot use the PKCS#11 module {module}",
             why=f"the request failed with {error}",
             remedy="check the module's log and the HSM; see the runbook hsm-away",
             key="security.pkcs11_module",
         ),
-        "timeout": KeyModuleAwayError(
+        "timeout": KeyModuleUnavailableError(
             f"cannot use the PKCS#11 module {module}",
             why=f"timed out after {detail} s; the module process was killed",
             remedy="check the HSM and its network connection; see the runbook hsm-away",
@@ -136,7 +138,7 @@ def failure(answer: Answer, module: str, reference: str) -> NovaCronError:
             remedy="reinstall the dependencies (make install)",
             key="security.master_key",
         ),
-        "token-absent": KeyModuleAwayError(
+        "token-absent": KeyModuleUnavailableError(
             f"cannot find the token of {reference}",
             why=f"the module {module} lists these tokens: {seen}",
             remedy="connect or start the HSM, or correct the reference; see the runbook hsm-away",
@@ -185,4 +187,4 @@ def failure(answer: Answer, module: str, reference: str) -> NovaCronError:
             key="security.master_key",
         ),
     }
-    return failures[answer["failed"]]
+    return failures[response["failed"]]

@@ -16,17 +16,17 @@ from typing import Any
 _PROBE_BYTES = 32
 
 
-class Refusal(Exception):
+class RequestError(Exception):
     """A failed PKCS#11 request; ``pkcs11_failures.py`` has the message for each kind."""
 
     def __init__(self, kind: str, **details: Any) -> None:
         super().__init__(kind)
-        self.answer = {"failed": kind, **details}
+        self.response = {"failed": kind, **details}
 
 
 def main() -> int:
     # Modules may print to stdout, so reserve it for the response.
-    answers = os.dup(1)
+    response_fd = os.dup(1)
     os.dup2(2, 1)
     request = json.loads(sys.stdin.buffer.read())
     # End a hung module call even if the parent is no longer there to kill this process.
@@ -34,67 +34,67 @@ def main() -> int:
     signal.setitimer(signal.ITIMER_REAL, request["deadline"])
     sys.path[:] = request["path"]
     try:
-        answer = _serve(request)
-    except Refusal as refusal:
-        answer = refusal.answer
-    data = json.dumps(answer).encode()
+        response = _handle_request(request)
+    except RequestError as refusal:
+        response = refusal.response
+    data = json.dumps(response).encode()
     while data:
-        data = data[os.write(answers, data) :]
+        data = data[os.write(response_fd, data) :]
     sys.stderr.flush()
     # Skip the normal exit, which would call into the module again and might hang.
     os._exit(0)
 
 
-def _serve(request: dict[str, Any]) -> dict[str, Any]:
+def _handle_request(request: dict[str, Any]) -> dict[str, Any]:
     try:
         import pkcs11
     except ImportError as exc:
-        raise Refusal("binding", detail=str(exc)) from None
+        raise RequestError("binding", detail=str(exc)) from None
     try:
         library = pkcs11.lib(request["module"])
     except pkcs11.PKCS11Error as exc:
         kind = "load" if "while loading" in str(exc) else "initialize"
-        raise Refusal(kind, detail=str(exc) or type(exc).__name__) from None
+        raise RequestError(kind, detail=str(exc) or type(exc).__name__) from None
     try:
-        session = _session(library, request)
-        results = [_perform(session, request, wanted) for wanted in request["operations"]]
+        session = _open_session(library, request)
+        results = [_run_operation(session, request, wanted) for wanted in request["operations"]]
         # Report which token accepted the PIN: others may have rejected it.
         return {"results": results, "serial": session.token.serial.decode("utf-8", "replace")}
     except pkcs11.PKCS11Error as exc:
-        raise Refusal("error", error=type(exc).__name__, detail=str(exc)) from None
+        raise RequestError("error", error=type(exc).__name__, detail=str(exc)) from None
 
 
-def _session(library: Any, request: dict[str, Any]) -> Any:
+def _open_session(library: Any, request: dict[str, Any]) -> Any:
     from pkcs11 import TokenFlag, exceptions
 
-    token = _token(library, request["token"])
+    token = _find_token(library, request["token"])
     flags = token.flags
     about = {"label": token.label, "serial": token.serial.decode("utf-8", "replace")}
     if not flags & TokenFlag.LOGIN_REQUIRED:
         return token.open(rw=request["write"])
     pin = request["pin"]
     if pin is None:
-        raise Refusal("pin-needed", **about)
+        raise RequestError("pin-needed", **about)
     # Leave the final attempt to a human: a wrong PIN here would lock the token.
     if flags & TokenFlag.USER_PIN_LOCKED:
-        raise Refusal("pin-locked", **about)
+        raise RequestError("pin-locked", **about)
     if flags & TokenFlag.USER_PIN_FINAL_TRY:
-        raise Refusal("pin-final-try", **about)
+        raise RequestError("pin-final-try", **about)
     if about["serial"] in request["refused"]:
-        raise Refusal("pin-known-wrong", **about)
+        raise RequestError("pin-known-wrong", **about)
     if not flags & TokenFlag.USER_PIN_INITIALIZED:
-        raise Refusal("pin-not-set", **about)
+        raise RequestError("pin-not-set", **about)
     try:
         return token.open(rw=request["write"], user_pin=pin)
     except (exceptions.PinIncorrect, exceptions.PinInvalid, exceptions.PinLenRange):
-        raise Refusal("pin-wrong", **about) from None
+        raise RequestError("pin-wrong", **about) from None
     except exceptions.PinLocked:
-        raise Refusal("pin-locked", **about) from None
+        raise RequestError("pin-locked", **about) from None
     except exceptions.PinExpired:
-        raise Refusal("pin-expired", **about) from None
+        raise RequestError("pin-expired", **about) from None
 
 
-def _token(library: Any, wanted: dict[str, Any]) -> Any:
+def _find_token(library: Any, criteria: dict[str, Any]) -> Any:
     from pkcs11 import TokenFlag, exceptions
 
     found, seen = [], []
@@ -113,14 +113,14 @@ def _token(library: Any, wanted: dict[str, Any]) -> Any:
             "model": token.model,
             "slot-id": slot.slot_id,
         }
-        if all(facts[name] == value for name, value in wanted.items() if value is not None):
+        if all(facts[name] == value for name, value in criteria.items() if value is not None):
             found.append(token)
     if len(found) != 1:
-        raise Refusal("token-ambiguous" if found else "token-absent", seen=seen)
+        raise RequestError("token-ambiguous" if found else "token-absent", seen=seen)
     return found[0]
 
 
-def _keys(session: Any, request: dict[str, Any]) -> list[Any]:
+def _find_keys(session: Any, request: dict[str, Any]) -> list[Any]:
     from pkcs11 import Attribute, ObjectClass
 
     search: dict[Any, Any] = {Attribute.CLASS: ObjectClass.SECRET_KEY}
@@ -131,48 +131,48 @@ def _keys(session: Any, request: dict[str, Any]) -> list[Any]:
     return list(session.get_objects(search))
 
 
-def _key(session: Any, request: dict[str, Any]) -> Any:
+def _find_usable_key(session: Any, request: dict[str, Any]) -> Any:
     from pkcs11 import KeyType
 
-    found = _keys(session, request)
+    found = _find_keys(session, request)
     if len(found) != 1:
-        raise Refusal("key-ambiguous" if found else "key-absent", label=session.token.label)
+        raise RequestError("key-ambiguous" if found else "key-absent", label=session.token.label)
     key = found[0]
-    facts = _facts(key)
+    facts = _key_attributes(key)
     if key.key_type != KeyType.AES or facts["bits"] != 256:
-        raise Refusal("key-kind", bits=facts["bits"])
+        raise RequestError("key-kind", bits=facts["bits"])
     if not facts["sensitive"]:
-        raise Refusal("key-readable")
+        raise RequestError("key-readable")
     return key
 
 
-def _facts(key: Any) -> dict[str, Any]:
+def _key_attributes(key: Any) -> dict[str, Any]:
     from pkcs11 import Attribute, exceptions
 
-    def asked(attribute: Any) -> Any:
+    def read_attribute(attribute: Any) -> Any:
         try:
             return key[attribute]
         except (exceptions.AttributeTypeInvalid, exceptions.AttributeSensitive):
             return None
 
-    length = asked(Attribute.VALUE_LEN)
+    length = read_attribute(Attribute.VALUE_LEN)
     return {
         "bits": None if length is None else length * 8,
-        "sensitive": bool(asked(Attribute.SENSITIVE)),
-        "extractable": bool(asked(Attribute.EXTRACTABLE)),
-        "never_extractable": bool(asked(Attribute.NEVER_EXTRACTABLE)),
-        "made_inside": bool(asked(Attribute.LOCAL)),
+        "sensitive": bool(read_attribute(Attribute.SENSITIVE)),
+        "extractable": bool(read_attribute(Attribute.EXTRACTABLE)),
+        "never_extractable": bool(read_attribute(Attribute.NEVER_EXTRACTABLE)),
+        "made_inside": bool(read_attribute(Attribute.LOCAL)),
     }
 
 
-def _perform(session: Any, request: dict[str, Any], wanted: dict[str, Any]) -> Any:
+def _run_operation(session: Any, request: dict[str, Any], operation: dict[str, Any]) -> Any:
     from pkcs11 import exceptions
 
-    kind = wanted["do"]
+    kind = operation["do"]
     try:
         if kind == "generate":
-            return _generate(session, request)
-        key = _key(session, request)
+            return _generate_key(session, request)
+        key = _find_usable_key(session, request)
         if kind == "describe":
             token = session.token
             return {
@@ -180,37 +180,42 @@ def _perform(session: Any, request: dict[str, Any], wanted: dict[str, Any]) -> A
                 "serial": token.serial.decode("utf-8", "replace"),
                 "manufacturer": token.manufacturer_id,
                 "model": token.model,
-                **_facts(key),
+                **_key_attributes(key),
             }
         if kind == "encrypt":
             nonce = os.urandom(12)
-            sealed = _gcm(key, True, nonce, base64.b64decode(wanted["data"]), wanted["context"])
+            sealed = _aes_gcm(
+                key, True, nonce, base64.b64decode(operation["data"]), operation["context"]
+            )
             return base64.b64encode(nonce + sealed).decode()
-        return _decrypt(key, base64.b64decode(wanted["data"]), wanted["context"])
+        return _decrypt(key, base64.b64decode(operation["data"]), operation["context"])
     except (
         exceptions.MechanismInvalid,
         exceptions.MechanismParamInvalid,
         exceptions.FunctionNotSupported,
         exceptions.KeyTypeInconsistent,
     ) as exc:
-        raise Refusal("mechanism", error=type(exc).__name__, operation=kind) from None
+        raise RequestError("mechanism", error=type(exc).__name__, operation=kind) from None
 
 
 def _decrypt(key: Any, sealed: bytes, context: str) -> str | None:
     from pkcs11 import PKCS11Error
 
     try:
-        return base64.b64encode(_gcm(key, False, sealed[:12], sealed[12:], context)).decode()
+        return base64.b64encode(_aes_gcm(key, False, sealed[:12], sealed[12:], context)).decode()
     except PKCS11Error:
         # Modules report a bad tag with codes that can also mean a device fault. A round trip of
         # test data tells the two apart.
         nonce, probe = os.urandom(12), os.urandom(_PROBE_BYTES)
-        if _gcm(key, False, nonce, _gcm(key, True, nonce, probe, context), context) != probe:
+        if (
+            _aes_gcm(key, False, nonce, _aes_gcm(key, True, nonce, probe, context), context)
+            != probe
+        ):
             raise
         return None
 
 
-def _gcm(key: Any, encrypt: bool, nonce: bytes, data: bytes, context: str) -> bytes:
+def _aes_gcm(key: Any, encrypt: bool, nonce: bytes, data: bytes, context: str) -> bytes:
     from pkcs11 import GCMParams, Mechanism
 
     method = key.encrypt if encrypt else key.decrypt
@@ -218,11 +223,11 @@ def _gcm(key: Any, encrypt: bool, nonce: bytes, data: bytes, context: str) -> by
     return bytes(method(data, mechanism=Mechanism.AES_GCM, mechanism_param=parameters))
 
 
-def _generate(session: Any, request: dict[str, Any]) -> dict[str, Any]:
+def _generate_key(session: Any, request: dict[str, Any]) -> dict[str, Any]:
     from pkcs11 import Attribute, KeyType
 
-    if _keys(session, request):
-        raise Refusal("key-exists", label=session.token.label)
+    if _find_keys(session, request):
+        raise RequestError("key-exists", label=session.token.label)
     id = base64.b64decode(request["id"]) if request["id"] is not None else os.urandom(8)
     template = {
         Attribute.PRIVATE: True,
@@ -239,7 +244,7 @@ def _generate(session: Any, request: dict[str, Any]) -> dict[str, Any]:
     key = session.generate_key(
         KeyType.AES, 256, label=request["object"], id=id, store=True, template=template
     )
-    return {"id": base64.b64encode(id).decode(), **_facts(key)}
+    return {"id": base64.b64encode(id).decode(), **_key_attributes(key)}
 
 
 if __name__ == "__main__":

@@ -14,17 +14,17 @@ from novacron.record import Record
 from novacron.security.errors import SecretReferenceError
 
 SCHEME = "pkcs11:"
-_TEXT = ("token", "manufacturer", "serial", "model", "object")
-_PATH = (*_TEXT, "slot-id", "id", "type")
-_QUERY = ("module-path", "pin-source")
+_TEXT_ATTRIBUTES = ("token", "manufacturer", "serial", "model", "object")
+_PATH_ATTRIBUTES = (*_TEXT_ATTRIBUTES, "slot-id", "id", "type")
+_QUERY_ATTRIBUTES = ("module-path", "pin-source")
 _ATTRIBUTE = re.compile(r"([a-z0-9-]+)=(.*)", re.DOTALL)
 _ESCAPE = re.compile(rb"%([0-9A-Fa-f]{2})")
 # Section 2.3, pk11-pchar and pk11-qchar: everything else is written as %XX.
 _SAFE_PATH = ":[]@!$'()*+,=&"
 _PLAIN_PATH = re.compile(r"(?:[A-Za-z0-9._~:\[\]@!$'()*+,=&-]|%[0-9A-Fa-f]{2})*")
 _PLAIN_QUERY = re.compile(r"(?:[A-Za-z0-9._~:\[\]@!$'()*+,=/?|-]|%[0-9A-Fa-f]{2})*")
-_LARGEST_SLOT = 2**64 - 1
-_LONGEST = 2048
+_MAX_SLOT_ID = 2**64 - 1
+_MAX_URI_LENGTH = 2048
 
 
 class KeyUri(Record):
@@ -44,7 +44,7 @@ class KeyUri(Record):
         """Return the canonical URI, without the query, which does not identify the key."""
         parts = [
             f"{name}={quote_from_bytes(str(value).encode(), safe=_SAFE_PATH)}"
-            for name in _TEXT
+            for name in _TEXT_ATTRIBUTES
             if (value := getattr(self, name)) is not None
         ]
         if self.slot_id is not None:
@@ -61,59 +61,67 @@ def parse(reference: str) -> KeyUri:
       SecretReferenceError: The URI is invalid, names no key, or contains a PIN. The message never
         includes attribute values.
     """
-    if not reference.startswith(SCHEME) or len(reference) > _LONGEST:
-        _refuse("the URI does not start with pkcs11:, or is too long")
+    if not reference.startswith(SCHEME) or len(reference) > _MAX_URI_LENGTH:
+        _raise_invalid("the URI does not start with pkcs11:, or is too long")
     path, _, query = reference[len(SCHEME) :].partition("?")
     found: dict[str, bytes] = {}
     for text, separator, known, plain in (
-        (path, ";", _PATH, _PLAIN_PATH),
-        (query, "&", _QUERY, _PLAIN_QUERY),
+        (path, ";", _PATH_ATTRIBUTES, _PLAIN_PATH),
+        (query, "&", _QUERY_ATTRIBUTES, _PLAIN_QUERY),
     ):
         for part in text.split(separator) if text else ():
-            name, value = _attribute(part, known, plain)
+            name, value = _parse_attribute(part, known, plain)
             if name in found:
-                _refuse(f"duplicate attribute {name}")
+                _raise_invalid(f"duplicate attribute {name}")
             found[name] = value
-    texts = {name: _decoded(name, found[name]) for name in found if name != "id"}
+    texts = {name: _decode_utf8(name, found[name]) for name in found if name != "id"}
     if texts.get("type", "secret-key") != "secret-key":
-        _refuse("type must be secret-key")
+        _raise_invalid("type must be secret-key")
     if not texts.get("object") and not found.get("id"):
-        _refuse(
+        _raise_invalid(
             "the URI does not identify a key",
             "add object=LABEL, or id=%01%02 with the bytes of its id",
         )
     return KeyUri(
-        **{name: texts.get(name) for name in _TEXT},
-        slot_id=_slot(texts.get("slot-id")),
+        **{name: texts.get(name) for name in _TEXT_ATTRIBUTES},
+        slot_id=_parse_slot_id(texts.get("slot-id")),
         id=found.get("id"),
         module_path=texts.get("module-path"),
-        pin_source=_pin_source(texts.get("pin-source")),
+        pin_source=_normalize_pin_source(texts.get("pin-source")),
     )
 
 
-def _attribute(part: str, known: tuple[str, ...], plain: re.Pattern[str]) -> tuple[str, bytes]:
+def _parse_attribute(
+    part: str, known: tuple[str, ...], plain: re.Pattern[str]
+) -> tuple[str, bytes]:
     matched = _ATTRIBUTE.fullmatch(part)
     if matched is None:
-        _refuse("an attribute is not of the form name=value")
+        _raise_invalid("an attribute is not of the form name=value")
     name, value = matched.groups()
     if name == "pin-value":
-        _refuse(
+        _raise_invalid(
             "the URI contains a PIN, which must not be stored in the configuration",
             "put the PIN in a file with mode 0600 and refer to it in security.pkcs11_pin; change the PIN if others may have read it",
         )
     if name not in known:
         # An unknown name might be part of a pasted secret.
-        shown = name if name in _PATH + _QUERY or name in _FOREIGN else "an attribute"
-        _refuse(f"{shown} is not supported")
+        shown = (
+            name
+            if name in _PATH_ATTRIBUTES + _QUERY_ATTRIBUTES or name in _UNSUPPORTED
+            else "an attribute"
+        )
+        _raise_invalid(f"{shown} is not supported")
     if plain.fullmatch(value) is None:
-        _refuse(f"the value of {name} contains a character that must be percent-encoded (%XX)")
+        _raise_invalid(
+            f"the value of {name} contains a character that must be percent-encoded (%XX)"
+        )
     if not value:
-        _refuse(f"{name} has no value")
+        _raise_invalid(f"{name} has no value")
     raw = value.encode("ascii")
     return name, _ESCAPE.sub(lambda match: bytes((int(match[1], 16),)), raw)
 
 
-_FOREIGN = (
+_UNSUPPORTED = (
     "library-manufacturer",
     "library-description",
     "library-version",
@@ -123,30 +131,30 @@ _FOREIGN = (
 )
 
 
-def _decoded(name: str, value: bytes) -> str:
+def _decode_utf8(name: str, value: bytes) -> str:
     try:
         text = value.decode("utf-8")
     except UnicodeDecodeError:
         text = "\0"
     if "\0" in text:
-        _refuse(f"the value of {name} is not UTF-8 text")
+        _raise_invalid(f"the value of {name} is not UTF-8 text")
     return text
 
 
-def _slot(text: str | None) -> int | None:
+def _parse_slot_id(text: str | None) -> int | None:
     if text is None:
         return None
-    if not re.fullmatch(r"[0-9]{1,20}", text) or int(text) > _LARGEST_SLOT:
-        _refuse("slot-id is not a number")
+    if not re.fullmatch(r"[0-9]{1,20}", text) or int(text) > _MAX_SLOT_ID:
+        _raise_invalid("slot-id is not a number")
     return int(text)
 
 
-def _pin_source(text: str | None) -> str | None:
+def _normalize_pin_source(text: str | None) -> str | None:
     # RFC 7512 allows a path; everywhere else a reference is written file:PATH.
     return f"file:{text}" if text is not None and text.startswith("/") else text
 
 
-def _refuse(why: str, remedy: str = "") -> NoReturn:
+def _raise_invalid(why: str, remedy: str = "") -> NoReturn:
     raise SecretReferenceError(
         "cannot use a pkcs11: reference",
         why=why,

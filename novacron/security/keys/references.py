@@ -19,7 +19,7 @@ from novacron.security.errors import SecretReferenceError
 from novacron.text import as_utf8
 
 MASTER_KEY_BYTES = 32
-_LARGEST_SECRET = 64 * 1024
+_MAX_SECRET_BYTES = 64 * 1024
 """Ten times the size of a private key with its chain."""
 
 
@@ -27,7 +27,7 @@ _variables: set[str] = set()
 """Names of environment variables that a secret was read from."""
 
 
-def environment_of_children(environ: Mapping[str, str] | None = None) -> dict[str, str]:
+def child_environment(environ: Mapping[str, str] | None = None) -> dict[str, str]:
     """Return the environment for a child process, without the variables that held secrets.
 
     They would otherwise leak to the child and its crash reports. *environ* defaults to
@@ -44,7 +44,7 @@ def register(value: str | bytes) -> None:
     register_secret(value)
 
 
-MOST_TOKENS = 100
+MAX_REDACTED_TOKENS = 100
 """Only recent tokens are redacted in all four encodings, which costs a search per log line.
 Plain-text tokens are always redacted by their prefix."""
 
@@ -62,7 +62,7 @@ def register_token(secret: str) -> None:
             return
         _tokens[secret] = None
         register_secret(secret)
-        if len(_tokens) > MOST_TOKENS:
+        if len(_tokens) > MAX_REDACTED_TOKENS:
             forget_secret(_tokens.popitem(last=False)[0])
 
 
@@ -197,14 +197,14 @@ def read_secret_file(path: Path, *, key: str, private: bool = True) -> bytes:
                 remedy=f"run `chown {os.geteuid()} {path}`",
                 key=key,
             )
-        if found.st_size > _LARGEST_SECRET:
+        if found.st_size > _MAX_SECRET_BYTES:
             raise SecretReferenceError(
                 f"cannot use the secret file {path}",
-                why=f"the file is larger than {_LARGEST_SECRET} bytes",
+                why=f"the file is larger than {_MAX_SECRET_BYTES} bytes",
                 remedy="refer to the file that holds the secret",
                 key=key,
             )
-        return os.read(descriptor, _LARGEST_SECRET)
+        return os.read(descriptor, _MAX_SECRET_BYTES)
     except OSError as exc:
         raise SecretReferenceError(
             f"cannot read the secret file {path}",

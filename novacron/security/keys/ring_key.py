@@ -33,11 +33,11 @@ class RingKey:
     def __repr__(self) -> str:
         return "RingKey(…)"
 
-    def authenticate(self, data: bytes) -> str:
+    def compute_mac(self, data: bytes) -> str:
         return hmac.new(self._authenticate, data, hashlib.sha256).hexdigest()
 
-    def authentic(self, data: bytes, mac: str) -> bool:
-        return hmac.compare_digest(self.authenticate(data), mac)
+    def verify_mac(self, data: bytes, mac: str) -> bool:
+        return hmac.compare_digest(self.compute_mac(data), mac)
 
     def wrap(self, key: bytes, context: bytes) -> bytes:
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM

@@ -23,12 +23,12 @@ from novacron.security.keys.keyring_file import DataKey, KeyringContent
 from novacron.security.keys.master import MasterKey, ModuleOptions, Slot
 from novacron.security.keys.master_source import MasterKeySource
 from novacron.security.keys.ring_key import RingKey
-from novacron.security.storage import held, write_file
+from novacron.security.storage import file_lock, write_file
 
 _LOG = logging.getLogger("novacron.security")
 
 
-class View(Record):
+class KeyringSnapshot(Record):
     """A snapshot of the keyring after its latest change, readable without the lock."""
 
     keys: tuple[DataKey, ...] = ()
@@ -52,7 +52,7 @@ class StoredKeyring:
         self._directory = directory
         self._environ = environ
         self._options = options
-        self._source = self._source_of(reference)
+        self._source = self._master_key_source(reference)
         self._mutex = threading.RLock()
         self._locked = False
         self._ring: RingKey | None = None
@@ -62,9 +62,9 @@ class StoredKeyring:
         self._budget = 0
         """Messages reserved for the active key and not yet used."""
         self._stamp: documents.Stamp | None = None
-        self._complained: documents.Stamp | None = None
+        self._reported_stamp: documents.Stamp | None = None
         """The stamp of an unusable file, so that the error is logged only once."""
-        self._view = View()
+        self._view = KeyringSnapshot()
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.path}, {len(self._keys)} keys)"
@@ -78,7 +78,7 @@ class StoredKeyring:
             self._active = ""
             self._budget = 0
             self._stamp = None
-            self._publish()
+            self._update_snapshot()
 
     # --- The master key ---------------------------------------------------------------------------
 
@@ -103,16 +103,16 @@ class StoredKeyring:
                 key="security.master_key",
             )
         with self._exclusive():
-            self._begin()
-            ring, current = self._opened(), source.read()
+            self._prepare_update()
+            ring, current = self._require_ring_key(), source.read()
             found = current.unseal(self._slots)
             if found is None:
-                raise self._wrong_master(source)
+                raise self._wrong_key_error(source)
             if replacement is None:
                 new = source.create(next=True)
             else:
-                target = self._source_of(replacement)
-                new = target.create() if target.missing() else target.read()
+                target = self._master_key_source(replacement)
+                new = target.create() if target.is_missing() else target.read()
             slot = new.seal(ring)
             if current.unseal([slot]) is not None:
                 raise KeyringError(
@@ -133,29 +133,29 @@ class StoredKeyring:
             # This replaces any unfinished rotation.
             self._save(ring, [self._slots[found[0]], slot])
             if replacement is None:
-                source.adopt_next()
-                self._renew_ring(new)
+                source.promote_next()
+                self._rotate_ring_key(new)
 
-    def settle(self) -> bool:
+    def finish_rotation(self) -> bool:
         """Drop the old master key's slot if the new key is in use; return whether anything changed.
 
         Blocks. Also replaces the ring key, which the old master key could recover from an old copy
         of the file.
         """
         with self._exclusive():
-            changed = self._begin()
+            changed = self._prepare_update()
             if len(self._slots) == 1:
                 return changed
             master = self._source.read()
             found = master.unseal(self._slots)
             if found is None:
-                raise self._wrong_master(self._source)
+                raise self._wrong_key_error(self._source)
             if found[0] == 0:
                 return changed
-            self._renew_ring(master)
+            self._rotate_ring_key(master)
             return True
 
-    def _begin(self) -> bool:
+    def _prepare_update(self) -> bool:
         """Reload the keyring, resolve any interrupted rotation and upgrade the file format.
 
         The caller must hold the lock. Returns whether the keyring file was changed.
@@ -164,21 +164,21 @@ class StoredKeyring:
         source = self._source
         following = source.read_next()
         if following is not None:
-            if self._made_under(following):
-                source.adopt_next()
+            if self._is_sealed_by(following):
+                source.promote_next()
             else:
                 remove_durably(source.next_path)
         if self._slots:
             return False
-        self._renew_ring(source.read())
+        self._rotate_ring_key(source.read())
         return True
 
-    def unsettled(self) -> bool:
+    def is_rotation_pending(self) -> bool:
         """Return whether both the old and the new master key can unseal the keyring."""
         return len(self._view.opened_by) > 1
 
-    def take_over(
-        self, reference: str, options: ModuleOptions | None = None, *, settle: bool = True
+    def switch_master_key(
+        self, reference: str, options: ModuleOptions | None = None, *, finish: bool = True
     ) -> None:
         """Switch to the master key that :meth:`rotate_master` has added.
 
@@ -200,14 +200,14 @@ class StoredKeyring:
                     key="security.master_key",
                 )
             self._options, self._source = options, source
-        if settle:
-            self.settle()
+        if finish:
+            self.finish_rotation()
 
-    def _renew_ring(self, master: MasterKey) -> None:
+    def _rotate_ring_key(self, master: MasterKey) -> None:
         """Replace the ring key with a new one, sealed only by *master*."""
-        old, new = self._opened(), RingKey.new()
+        old, new = self._require_ring_key(), RingKey.new()
         try:
-            keys = {id: key.rewrapped(old, new) for id, key in self._keys.items()}
+            keys = {id: key.rewrap(old, new) for id, key in self._keys.items()}
         except ValueError:
             raise KeyringError(
                 "cannot rewrap the data keys",
@@ -218,11 +218,11 @@ class StoredKeyring:
         slot = master.seal(new)
         self._save(new, [slot], keys)
 
-    def _made_under(self, master: MasterKey) -> bool:
+    def _is_sealed_by(self, master: MasterKey) -> bool:
         if self._slots:
             return master.unseal(self._slots) is not None
-        legacy = master.legacy()
-        return legacy is not None and legacy.key == self._opened().key
+        legacy = master.legacy_ring_key()
+        return legacy is not None and legacy.key == self._require_ring_key().key
 
     # --- The file ---------------------------------------------------------------------------------
 
@@ -233,17 +233,17 @@ class StoredKeyring:
             if self._locked:
                 yield
                 return
-            with held(self._directory.secrets / "keyring.lock"):
+            with file_lock(self._directory.secrets / "keyring.lock"):
                 self._locked = True
                 try:
                     yield
                 finally:
                     self._locked = False
 
-    def _source_of(self, reference: str) -> MasterKeySource:
+    def _master_key_source(self, reference: str) -> MasterKeySource:
         return MasterKeySource(self._directory, reference, self._environ, self._options)
 
-    def _opened(self) -> RingKey:
+    def _require_ring_key(self) -> RingKey:
         if self._ring is None:
             raise KeyringError(
                 "cannot use the keyring", why="the keyring is not open", remedy="restart the node"
@@ -266,32 +266,34 @@ class StoredKeyring:
     def _write(self) -> None:
         # Clear the stamp, so that a failed write makes the next use reread the file.
         self._stamp = None
-        data = keyring_file.encoded(self._opened(), self._slots, self._active, self._keys)
+        data = keyring_file.serialize(
+            self._require_ring_key(), self._slots, self._active, self._keys
+        )
         write_file(self.path, data)
-        self._stamp = documents.stamp(self.path)
-        self._publish()
+        self._stamp = documents.file_stamp(self.path)
+        self._update_snapshot()
 
     def _refresh(self) -> None:
         """Reload the keyring if another process has changed the file."""
-        self._opened()
-        if documents.stamp(self.path) != self._stamp:
+        self._require_ring_key()
+        if documents.file_stamp(self.path) != self._stamp:
             self._load()
 
-    def _look(self) -> None:
+    def _try_refresh(self) -> None:
         """Reload a changed keyring file, falling back to the loaded keys if it is unusable.
 
         Safe for encryption, since the loaded keys stay valid. Writers must use :meth:`_refresh`.
         """
-        self._opened()
-        stamp = documents.stamp(self.path)
-        if stamp in (self._stamp, self._complained):
+        self._require_ring_key()
+        stamp = documents.file_stamp(self.path)
+        if stamp in (self._stamp, self._reported_stamp):
             return
         try:
             self._load()
         except NovaCronError as exc:
             if not self._keys:
                 raise
-            self._complained = stamp
+            self._reported_stamp = stamp
             _LOG.error(
                 "cannot reload the keyring %s; still using the previously loaded keys",
                 self.path,
@@ -299,12 +301,12 @@ class StoredKeyring:
             )
 
     def _load(self) -> None:
-        stamp = documents.stamp(self.path)
+        stamp = documents.file_stamp(self.path)
         content = keyring_file.read(self.path)
         ring = self._ring
-        if ring is None or not content.authentic(ring):
-            ring = self._unsealed(content)
-            if not content.authentic(ring):
+        if ring is None or not content.is_authentic(ring):
+            ring = self._unseal(content)
+            if not content.is_authentic(ring):
                 raise KeyringError(
                     f"cannot verify the keyring {self.path}",
                     why="MAC mismatch: the file was modified without the master key",
@@ -317,28 +319,28 @@ class StoredKeyring:
         if content.active != self._active:
             self._budget = 0
         self._ring, self._slots, self._stamp = ring, content.slots, stamp
-        self._complained = None
+        self._reported_stamp = None
         self._keys, self._active = content.keys, content.active
-        self._publish()
+        self._update_snapshot()
 
-    def _unsealed(self, content: KeyringContent) -> RingKey:
+    def _unseal(self, content: KeyringContent) -> RingKey:
         """Unseal the ring key with the pending or the current master key."""
         source = self._source
         following = source.read_next()
-        if following is not None and (ring := _by(following, content)) is not None:
+        if following is not None and (ring := _unseal_with(following, content)) is not None:
             return ring
-        if source.missing():
+        if source.is_missing():
             raise KeyringError(
                 f"cannot find the master key {source.path}",
                 why="the keyring exists and cannot be unsealed without that key",
                 remedy="restore the file from a backup; see the runbook lost-master-key",
                 key="security.master_key",
             )
-        if (ring := _by(source.read(), content)) is None:
-            raise self._wrong_master(source)
+        if (ring := _unseal_with(source.read(), content)) is None:
+            raise self._wrong_key_error(source)
         return ring
 
-    def _wrong_master(self, source: MasterKeySource) -> KeyringError:
+    def _wrong_key_error(self, source: MasterKeySource) -> KeyringError:
         return KeyringError(
             f"cannot open the keyring {self.path}",
             why=f"{source.reference} is not the master key that sealed the keyring",
@@ -346,17 +348,17 @@ class StoredKeyring:
             key="security.master_key",
         )
 
-    def _publish(self) -> None:
-        self._view = View(
+    def _update_snapshot(self) -> None:
+        self._view = KeyringSnapshot(
             tuple(self._keys.values()),
             self._keys.get(self._active),
             tuple(str(slot.get("reference")) for slot in self._slots),
         )
 
 
-def _by(master: MasterKey, content: KeyringContent) -> RingKey | None:
+def _unseal_with(master: MasterKey, content: KeyringContent) -> RingKey | None:
     if content.slots:
         found = master.unseal(content.slots)
         return None if found is None else found[1]
-    legacy = master.legacy()
+    legacy = master.legacy_ring_key()
     return legacy if legacy is not None and legacy.check == content.check else None

@@ -25,9 +25,9 @@ from novacron.security.pki import inspection
 from novacron.security.pki.inspection import as_pem, authority_hash, key_hash, load_certificates
 from novacron.security.pki.trust_bundle import TrustBundle, own_chain
 from novacron.security.pki.trust_bundle import read as read_bundle
-from novacron.security.storage import disk_errors, held, read_file, write_file
+from novacron.security.storage import disk_errors, file_lock, read_file, write_file
 
-_DAY = 86400.0
+_DAY_SECONDS = 86400.0
 _KEY_CONTEXT = b"novacron certificate authority key"
 _HASH_DIGITS = 16
 """Hex digits of the key hash in a key's file name; 64 bits avoid collisions in a cluster."""
@@ -46,12 +46,12 @@ class Authority:
         self._keyring = keyring
         self._days = days
 
-    def ensure(
+    def ensure_certificate(
         self,
         node_id: str,
         now: float,
-        renew_before: float,
-        backdate: float,
+        renew_before_seconds: float,
+        backdate_seconds: float,
         *,
         force: bool = False,
         name: str = "",
@@ -70,34 +70,38 @@ class Authority:
             current = load_certificates(data, str(self.path), "security.ca_days")[0]
             early = now < current.not_valid_before_utc.timestamp()
             if early and not force:
-                inspection.check_dates(current, str(self.path), "security.ca_days", now)
-            if not early and current.not_valid_after_utc.timestamp() - now > renew_before:
+                inspection.check_validity(current, str(self.path), "security.ca_days", now)
+            if not early and current.not_valid_after_utc.timestamp() - now > renew_before_seconds:
                 return data
-            return self._renew(now, backdate)
+            return self._renew(now, backdate_seconds)
         if self.key_path.exists():
-            key = self.open_key(self.key_path)
+            key = self.read_key_file(self.key_path)
         else:
             key = inspection.new_key()
             self.write_key(self.key_path, key)
         subject = [
             x509.NameAttribute(x509.NameOID.ORGANIZATION_NAME, "NovaCron"),
             x509.NameAttribute(
-                x509.NameOID.COMMON_NAME, inspection.AUTHORITY_NAME + (name or node_id)
+                x509.NameOID.COMMON_NAME, inspection.CA_NAME_PREFIX + (name or node_id)
             ),
         ]
-        made = self.self_signed(key, x509.Name(subject), now, backdate).encode()
+        made = self.self_sign(key, x509.Name(subject), now, backdate_seconds).encode()
         write_file(self.path, made, mode=0o644)
         return made
 
-    def _renew(self, now: float, backdate: float) -> bytes:
+    def _renew(self, now: float, backdate_seconds: float) -> bytes:
         """Renew the CA certificate with the current key."""
-        with held(self.lock_path):
+        with file_lock(self.lock_path):
             current, bundle = self.certificate(), self.bundle()
             # It must expire later even if the clock went back, or peers would reject it.
             min_end = current.not_valid_after_utc.timestamp() + 1
             early = now < current.not_valid_before_utc.timestamp()
-            made = self.self_signed(
-                self._open_key(), current.subject, now, backdate, min_end if early else 0.0
+            made = self.self_sign(
+                self._load_issuing_key(),
+                current.subject,
+                now,
+                backdate_seconds,
+                min_end if early else 0.0,
             )
             if bundle is None:
                 write_file(self.path, made.encode(), mode=0o644)
@@ -107,7 +111,7 @@ class Authority:
             return self.publish(renewed).pem()
 
     def issue(
-        self, node_id: str, names: Sequence[str], days: float, now: float, backdate: float
+        self, node_id: str, names: Sequence[str], days: float, now: float, backdate_seconds: float
     ) -> bytes:
         """Return a new private key and certificate for the CA's own node as PEM, without saving.
 
@@ -116,7 +120,9 @@ class Authority:
           backdate_seconds: Moves notBefore into the past, to tolerate clock skew.
         """
         key = inspection.new_key()
-        made = self.certify(key.public_key(), node_id, names, days, now, backdate, holder=True)
+        made = self.certify(
+            key.public_key(), node_id, names, days, now, backdate_seconds, holder=True
+        )
         return inspection.private_bytes(key) + as_pem(made) + own_chain(self.bundle(), now)
 
     def certify(
@@ -126,7 +132,7 @@ class Authority:
         names: Sequence[str],
         days: float,
         now: float,
-        backdate: float,
+        backdate_seconds: float,
         *,
         holder: bool = False,
     ) -> x509.Certificate:
@@ -137,7 +143,7 @@ class Authority:
             token. A CSR cannot request this.
         """
         ca = self.certificate()
-        end = min(now + days * _DAY, ca.not_valid_after_utc.timestamp())
+        end = min(now + days * _DAY_SECONDS, ca.not_valid_after_utc.timestamp())
         usage = x509.oid.ExtendedKeyUsageOID
         uris = [inspection.NODE_URI + node_id, *([inspection.AUTHORITY_URI] if holder else [])]
         builder = (
@@ -151,7 +157,9 @@ class Authority:
             )
             .add_extension(inspection.alternative_names(uris, names), critical=False)
         )
-        return _signed(builder, key, self._open_key(), now - backdate, end)
+        return _sign_certificate(
+            builder, key, self._load_issuing_key(), now - backdate_seconds, end
+        )
 
     def certificate(self) -> x509.Certificate:
         """Return the issuing CA's certificate.
@@ -199,35 +207,37 @@ class Authority:
         """
         before = self.bundle()
         listed = load_certificates("".join(bundle.roots).encode(), str(self.path))
-        keys = {hash: self.key_of(hash) for hash in {*self.hashes(), *map(authority_hash, listed)}}
+        keys = {
+            hash: self.load_key(hash) for hash in {*self.hashes(), *map(authority_hash, listed)}
+        }
         number = before.number + 1 if before is not None else 1
         signed = bundle._replace(number=number).signed(keys)
         write_file(self.path, signed.pem(), mode=0o644)
         return signed
 
-    def sign_list(self, builder: x509.CertificateRevocationListBuilder) -> bytes:
+    def sign_crl(self, builder: x509.CertificateRevocationListBuilder) -> bytes:
         """Sign the CRL in *builder* and return it as PEM."""
         signed = builder.issuer_name(self.certificate().subject).sign(
-            self._open_key(), hashes.SHA256()
+            self._load_issuing_key(), hashes.SHA256()
         )
         return signed.public_bytes(serialization.Encoding.PEM)
 
-    def self_signed(
+    def self_sign(
         self,
         key: ec.EllipticCurvePrivateKey,
         name: x509.Name,
         now: float,
-        backdate: float,
+        backdate_seconds: float,
         min_end: float = 0.0,
     ) -> str:
         """Return a self-signed CA certificate for *key*, as PEM."""
-        end = max(min_end, now + self._days * _DAY)
+        end = max(min_end, now + self._days * _DAY_SECONDS)
         return as_pem(
-            _signed(_as_authority(name), key.public_key(), key, now - backdate, end)
+            _sign_certificate(_ca_builder(name), key.public_key(), key, now - backdate_seconds, end)
         ).decode()
 
-    def handover(
-        self, key: ec.EllipticCurvePublicKey, now: float, backdate: float, end: float
+    def cross_sign(
+        self, key: ec.EllipticCurvePublicKey, now: float, backdate_seconds: float, end: float
     ) -> str:
         """Cross-sign the new CA's *key* with the current CA; return the PEM certificate.
 
@@ -236,7 +246,9 @@ class Authority:
         """
         present = self.certificate()
         end = min(end, present.not_valid_after_utc.timestamp())
-        made = _signed(_as_authority(present.subject), key, self._open_key(), now - backdate, end)
+        made = _sign_certificate(
+            _ca_builder(present.subject), key, self._load_issuing_key(), now - backdate_seconds, end
+        )
         return as_pem(made).decode()
 
     # --- Keys -----------------------------------------------------------------------------------
@@ -265,7 +277,7 @@ class Authority:
         der = inspection.private_bytes(key, serialization.Encoding.DER)
         write_file(path, self._keyring.encrypt(der, _KEY_CONTEXT))
 
-    def key_of(self, hash: str) -> ec.EllipticCurvePrivateKey:
+    def load_key(self, hash: str) -> ec.EllipticCurvePrivateKey:
         """Load the CA private key with the public key hash *hash*.
 
         Raises:
@@ -274,7 +286,7 @@ class Authority:
         """
         successor = self.successor_path(hash)
         path = successor if successor.exists() else self.key_path
-        key = self.open_key(path)
+        key = self.read_key_file(path)
         if key_hash(key.public_key()) != hash:
             raise CertificateError(
                 f"cannot use the CA key {path}",
@@ -283,10 +295,10 @@ class Authority:
             )
         return key
 
-    def _open_key(self) -> ec.EllipticCurvePrivateKey:
-        return self.key_of(self.hashes()[0])
+    def _load_issuing_key(self) -> ec.EllipticCurvePrivateKey:
+        return self.load_key(self.hashes()[0])
 
-    def open_key(self, path: Path) -> ec.EllipticCurvePrivateKey:
+    def read_key_file(self, path: Path) -> ec.EllipticCurvePrivateKey:
         if (sealed := read_file(path)) is None:
             raise CertificateError(
                 f"cannot find the CA key {path}",
@@ -313,7 +325,7 @@ def _key_usage(*, signs_certificates: bool) -> x509.KeyUsage:
     )
 
 
-def _as_authority(name: x509.Name) -> x509.CertificateBuilder:
+def _ca_builder(name: x509.Name) -> x509.CertificateBuilder:
     return (
         x509.CertificateBuilder()
         .subject_name(name)
@@ -323,15 +335,15 @@ def _as_authority(name: x509.Name) -> x509.CertificateBuilder:
     )
 
 
-def _signed(
+def _sign_certificate(
     builder: x509.CertificateBuilder,
     key: CertificatePublicKeyTypes,
-    by: ec.EllipticCurvePrivateKey,
+    signing_key: ec.EllipticCurvePrivateKey,
     begin: float,
     end: float,
 ) -> x509.Certificate:
-    if key != by.public_key():
-        issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(by.public_key())
+    if key != signing_key.public_key():
+        issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(signing_key.public_key())
         builder = builder.add_extension(issuer, critical=False)
     return (
         builder.public_key(key)
@@ -339,5 +351,5 @@ def _signed(
         .not_valid_before(datetime.fromtimestamp(int(begin), UTC))
         .not_valid_after(datetime.fromtimestamp(int(end), UTC))
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
-        .sign(by, hashes.SHA256())
+        .sign(signing_key, hashes.SHA256())
     )

@@ -18,8 +18,8 @@ from novacron.security.errors import CertificateError, NotAuthorityError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.pki import key_files
 from novacron.security.pki.authority import Authority
-from novacron.security.pki.inspection import FAULTS, key_hash
-from novacron.security.storage import disk_errors, held, write_file
+from novacron.security.pki.inspection import X509_ERRORS, key_hash
+from novacron.security.storage import disk_errors, file_lock, write_file
 
 
 class AuthorityCopy(Authority):
@@ -34,7 +34,7 @@ class AuthorityCopy(Authority):
 
     def successors(self) -> Iterator[Path]:
         issuing = self.successor_path(self.hashes()[0])
-        return (path for path in key_files.copies(self._directory) if path != issuing)
+        return (path for path in key_files.list_copies(self._directory) if path != issuing)
 
     def has_former_key(self, former: str) -> bool:
         return self.successor_path(former).exists()
@@ -42,16 +42,16 @@ class AuthorityCopy(Authority):
     def destroy_former_key(self) -> None:
         key_files.remove_copies(self._directory, keep=self.hashes())
 
-    def key_of(self, hash: str) -> ec.EllipticCurvePrivateKey:
+    def load_key(self, hash: str) -> ec.EllipticCurvePrivateKey:
         if not self.successor_path(hash).exists():
             raise NotAuthorityError(
                 f"this node has no copy of the CA key {hash[:16]}…",
                 why="only voters receive the CA key, which takes a few seconds",
                 remedy="run this on a node that `novacron cluster status` lists with the CA key",
             )
-        return super().key_of(hash)
+        return super().load_key(hash)
 
-    def receive(self, keys: Iterable[bytes]) -> list[str]:
+    def store_keys(self, keys: Iterable[bytes]) -> list[str]:
         """Store the DER *keys* that belong to a trusted CA, and return their hashes.
 
         Raises:
@@ -59,11 +59,11 @@ class AuthorityCopy(Authority):
           StorageFailedError: A key cannot be written.
         """
         stored = []
-        with held(self.lock_path):
+        with file_lock(self.lock_path):
             for der in keys:
                 try:
                     key = serialization.load_der_private_key(der, None)
-                except FAULTS:
+                except X509_ERRORS:
                     raise CertificateError("refusing a CA key", why="the key is corrupt") from None
                 hash = key_hash(key.public_key())
                 if isinstance(key, ec.EllipticCurvePrivateKey) and hash in self.hashes():
@@ -77,9 +77,9 @@ def demote_to_copies(own: Authority, directory: DataDirectory, joined_document: 
 
     Writing ``joined.json`` is the commit point: the originals are used before it, the copies after.
     """
-    with held(own.lock_path):
+    with file_lock(own.lock_path):
         for hash in own.hashes():
-            own.write_key(key_files.copy_path(directory, hash), own.key_of(hash))
+            own.write_key(key_files.copy_path(directory, hash), own.load_key(hash))
         write_file(directory.pki / "joined.json", joined_document)
         for path in (own.key_path, *own.successors()):
             with disk_errors("remove", path):

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from cryptography import x509
 
     from novacron.security.pki.joined_material import JoinedMaterial
-    from novacron.security.pki.outside_material import OutsideMaterial
+    from novacron.security.pki.outside_material import ExternalMaterial
     from novacron.security.pki.own_material import OwnMaterial
 
 _EXPIRY = Gauge(
@@ -40,7 +40,7 @@ _EXPIRY = Gauge(
 _RENEWALS = Counter("novacron_certificate_renewals_total", "Certificate renewals on this node.")
 
 
-_MOST_PRESENTED = 4
+_MAX_PRESENTED = 4
 """How many certificates of a peer's chain are examined; a handover comes second."""
 
 
@@ -89,13 +89,13 @@ class Certificates:
           KeyringError: The CA key cannot be decrypted.
         """
         self.close()
-        self._source = self._outside_source(node_id) or self._kept_source(node_id)
+        self._source = self._external_source(node_id) or self._managed_source(node_id)
         self._material = self._source.material()
         _EXPIRY.set(self._material.not_after)
         self._context("server")
         warnings = self._take_warnings()
         return warnings + self.revocations.open_blocking(
-            self._material.authorities, lambda: self._trusted()[0]
+            self._material.authorities, lambda: self._trusted_certificates()[0]
         )
 
     def check(self, node_id: str) -> None:
@@ -104,19 +104,19 @@ class Certificates:
         Self-issued ones need no check, since they are reissued if unusable. *node_id* is empty
         before the first boot. Blocks; read-only.
         """
-        source = self._outside_source(node_id)
+        source = self._external_source(node_id)
         if source is not None:
             source.check()
 
-    def _outside_source(self, node_id: str) -> OutsideMaterial | None:
+    def _external_source(self, node_id: str) -> ExternalMaterial | None:
         settings = self._settings
         if not (settings.certificate or settings.ca_certificate or settings.private_key):
             return None
-        from novacron.security.pki.outside_material import OutsideMaterial
+        from novacron.security.pki.outside_material import ExternalMaterial
 
-        return OutsideMaterial(self._directory, settings, node_id, self._now)
+        return ExternalMaterial(self._directory, settings, node_id, self._now)
 
-    def _kept_source(self, node_id: str) -> MaterialSource:
+    def _managed_source(self, node_id: str) -> MaterialSource:
         if (self._directory.pki / "joining.json").exists():
             # Complete a join that was interrupted after it was granted.
             from novacron.security.pki.join_journal import finish
@@ -145,21 +145,21 @@ class Certificates:
 
     # --- Renewal --------------------------------------------------------------------------------
 
-    def examine(self, *, force: bool = False) -> tuple[Material | None, list[str]]:
+    def find_renewal(self, *, force: bool = False) -> tuple[Material | None, list[str]]:
         """Issue or load a newer certificate if needed; return it (or None) and any warnings.
 
         Blocks. Pass the result to :meth:`install` on the event loop.
         """
-        source = self._opened_source()
+        source = self._require_source()
         current = self.material
         if not force and source.kind == "own" and self._now() < current.not_before:
-            found = cast("OwnMaterial", source).backdated(current)
+            found = cast("OwnMaterial", source).reissue_backdated(current)
         else:
             found = source.material(force=force)
         changed = found.digest != current.digest
         return (found if changed else None), self._take_warnings()
 
-    def adopt(self, material: Material) -> None:
+    def install(self, material: Material) -> None:
         """Load *material* into all TLS contexts, effective from the next handshake.
 
         Takes about 1 ms. Do not call from a thread: a handshake between loading the certificate and
@@ -175,25 +175,25 @@ class Certificates:
         if _key_type(before) is not _key_type(material):
             held, self._contexts = self._contexts, {}
         for context in self._contexts.values():
-            _load(context, material)
+            _load_into_context(context, material)
         self._material = material
         if "api" in held:
             # The REST listener retains its context, so redirect each handshake.
             self._context("api").minimum_version = held["api"].minimum_version
-            held["api"].sni_callback = self._show_present
+            held["api"].sni_callback = self._use_current_context
         self._roots = None
-        self.revocations.rely_on(material.authorities)
+        self.revocations.set_trusted_cas(material.authorities)
         _EXPIRY.set(material.not_after)
         _RENEWALS.inc()
 
-    def _show_present(
+    def _use_current_context(
         self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, held: ssl.SSLContext
     ) -> None:
         if (present := self._contexts.get("api")) is not None:
             connection.context = present
 
     def _take_warnings(self) -> list[str]:
-        source = self._opened_source()
+        source = self._require_source()
         warnings, source.warnings = source.warnings, []
         return warnings
 
@@ -210,22 +210,22 @@ class Certificates:
     @property
     def expiry_warning(self) -> str:
         """The warning about a certificate that is near expiry and was not renewed, or ""."""
-        return self._opened_source().expiry_warning
+        return self._require_source().expiry_warning
 
     @property
-    def holds_authority(self) -> bool:
+    def is_first_node(self) -> bool:
         """Whether this node created the cluster CA. See also :attr:`holds_authority_key`."""
         return self._source is not None and self._source.kind == "own"
 
     @property
     def holds_authority_key(self) -> bool:
         """Whether this node has the issuing CA's key, or a copy of it. Costs a ``stat``."""
-        return self.authority_hashes()[0] in self.held_keys()
+        return self.authority_hashes()[0] in self.held_ca_keys()
 
-    def held_keys(self) -> tuple[str, ...]:
+    def held_ca_keys(self) -> tuple[str, ...]:
         """Return the key hashes of the trusted CAs whose private key this node has."""
         if self.joined is None:
-            return self.authority_hashes() if self.holds_authority else ()
+            return self.authority_hashes() if self.is_first_node else ()
         return tuple(
             hash
             for hash in self.authority_hashes()
@@ -252,7 +252,7 @@ class Certificates:
         if present is None or offered.number > present.number:
             joined = Joined(self.authority_hashes()[0], self._now(), "a rotation", ())
             demote_to_copies(own, self._directory, joined.encode())
-            self._source = self._kept_source(self.material.node_id)
+            self._source = self._managed_source(self.material.node_id)
 
     @property
     def joined(self) -> JoinedMaterial | None:
@@ -266,7 +266,7 @@ class Certificates:
         """Return the hex SHA-256 key hash of each trusted CA, the issuer first. No X.509 import."""
         return self.material.authorities
 
-    def issuer(self) -> str:
+    def issuer_hash(self) -> str:
         """Return the key hash of the CA that issued this node's certificate."""
         return self.material.issuer
 
@@ -280,7 +280,7 @@ class Certificates:
             return self.material.authorities
         return tuple(dict.fromkeys((bundle.cluster, *self.material.authorities, *bundle.former)))
 
-    def replaced(self, authority: str) -> bool:
+    def is_retired_ca(self, authority: str) -> bool:
         """Return whether *authority* is the key hash of a retired cluster CA. No X.509 import."""
         bundle = self.material.bundle
         return (
@@ -289,7 +289,7 @@ class Certificates:
             and authority not in self.material.authorities
         )
 
-    def succeeded_by(self, authority: str) -> bool:
+    def is_superseded_by(self, authority: str) -> bool:
         """Return whether a peer's CA has replaced this node's issuer. No X.509 import."""
         material = self.material
         return (
@@ -331,50 +331,50 @@ class Certificates:
         try:
             certificate = inspection.load_der(der)
             not_before, not_after = inspection.validity(certificate)
-        except inspection.FAULTS as exc:
-            raise _rejected("not a valid X.509 certificate") from exc
+        except inspection.X509_ERRORS as exc:
+            raise _rejection_error("not a valid X.509 certificate") from exc
         now = self._now()
         if now < not_before:
-            raise _rejected(
-                f"the certificate is not valid before {documents.to_text(not_before)}; the clock of this host or the peer is wrong"
+            raise _rejection_error(
+                f"the certificate is not valid before {documents.format_time(not_before)}; the clock of this host or the peer is wrong"
             )
         if now >= not_after:
-            raise _rejected(f"the certificate expired at {documents.to_text(not_after)}")
-        roots, intermediates = self._trusted()
-        issuer = inspection.issuer_of(certificate, roots, intermediates, now)
-        if issuer is None and presented and self._opened_source().kind != "outside":
+            raise _rejection_error(f"the certificate expired at {documents.format_time(not_after)}")
+        roots, intermediates = self._trusted_certificates()
+        issuer = inspection.find_issuer(certificate, roots, intermediates, now)
+        if issuer is None and presented and self._require_source().kind != "outside":
             handovers = []
-            for each in presented[:_MOST_PRESENTED]:
-                with contextlib.suppress(*inspection.FAULTS):
+            for each in presented[:_MAX_PRESENTED]:
+                with contextlib.suppress(*inspection.X509_ERRORS):
                     if inspection.is_handover(found := inspection.load_der(each)):
                         handovers.append(found)
-            issuer = inspection.issuer_of(certificate, roots, handovers, now)
+            issuer = inspection.find_issuer(certificate, roots, handovers, now)
         if issuer is None:
             why = "the certificate is not signed by a trusted CA"
             bundle = self.material.bundle
             if bundle is not None and bundle.former and certificate.issuer == roots[0].subject:
                 why += ", but possibly by a retired CA of this cluster: a node that was offline during a CA rotation must rejoin"
-            raise _rejected(why)
+            raise _rejection_error(why)
         node_id = inspection.node_name(certificate)
         if node_id is None:
-            raise _rejected(
+            raise _rejection_error(
                 f"the certificate must have exactly one URI SAN {inspection.NODE_URI}<id>"
             )
         serial = f"{certificate.serial_number:x}"
         revoked = self.revocations.find(serial)
         if revoked is not None:
-            error = _rejected(
+            error = _rejection_error(
                 f"the certificate {serial} of node {node_id} {revoked}",
                 "see the runbook certificate-revoked",
             )
-            error.told = f"{serial} {revoked}"
+            error.peer_message = f"{serial} {revoked}"
             raise error
         return PeerIdentity(node_id, serial, not_after, inspection.key_hash(issuer.public_key()))
 
     def status(self) -> dict[str, Any]:
         material = self.material
         return {
-            "own_authority": self.holds_authority,
+            "own_authority": self.is_first_node,
             "authorities": list(material.authorities),
             "issued_by": material.issuer,
             "roots": material.roots_number,
@@ -384,20 +384,20 @@ class Certificates:
             "node_id": material.node_id,
             "serial": material.serial,
             "names": list(material.names),
-            "not_before": documents.to_text(material.not_before),
-            "not_after": documents.to_text(material.not_after),
-            "authority_not_after": documents.to_text(material.ca_not_after),
+            "not_before": documents.format_time(material.not_before),
+            "not_after": documents.format_time(material.not_after),
+            "authority_not_after": documents.format_time(material.ca_not_after),
             "days_left": round((material.not_after - self._now()) / 86400, 1),
         }
 
-    def _opened_source(self) -> MaterialSource:
+    def _require_source(self) -> MaterialSource:
         if self._source is None:
             raise CertificateError(
                 "cannot use the node's certificate", why="the certificate is not loaded"
             )
         return self._source
 
-    def _trusted(self) -> tuple[list[x509.Certificate], list[x509.Certificate]]:
+    def _trusted_certificates(self) -> tuple[list[x509.Certificate], list[x509.Certificate]]:
         with self._mutex:
             if self._roots is None:
                 from novacron.security.pki.inspection import load_certificates
@@ -426,7 +426,7 @@ class Certificates:
             if kind == "api":
                 # Order matters: clients that offer both, such as browsers, get HTTP/1.1.
                 context.set_alpn_protocols(["http/1.1", "h2"])
-            _load(context, self.material)
+            _load_into_context(context, self.material)
             self._contexts[kind] = context
         return context
 
@@ -439,7 +439,7 @@ def _key_type(material: Material) -> type[object]:
     return type(certificate.public_key())
 
 
-def _load(context: ssl.SSLContext, material: Material) -> None:
+def _load_into_context(context: ssl.SSLContext, material: Material) -> None:
     try:
         # Without a password callback, OpenSSL would prompt on the terminal and hang the boot.
         context.load_cert_chain(material.certificate, material.private_key, password=lambda: "")
@@ -453,7 +453,7 @@ def _load(context: ssl.SSLContext, material: Material) -> None:
         ) from exc
 
 
-def _rejected(
+def _rejection_error(
     why: str, remedy: str = "give the peer a certificate issued by this cluster's CA"
 ) -> PeerRejectedError:
     return PeerRejectedError(

@@ -27,13 +27,13 @@ from cryptography.hazmat.primitives.serialization import (
 from novacron import documents
 from novacron.security.errors import CertificateError, ClockSetBackError
 
-AUTHORITY_NAME = "NovaCron authority "
+CA_NAME_PREFIX = "NovaCron authority "
 """Precedes the cluster name in the CA's common name."""
 NODE_URI = "urn:novacron:node:"
 AUTHORITY_URI = "urn:novacron:authority"
 """A URI SAN present only in the certificate of a node that holds the CA key."""
-_LONGEST_CHAIN = 8
-FAULTS: tuple[type[Exception], ...] = (
+_MAX_CHAIN_LENGTH = 8
+X509_ERRORS: tuple[type[Exception], ...] = (
     ValueError,
     TypeError,
     InvalidSignature,
@@ -46,7 +46,7 @@ FAULTS: tuple[type[Exception], ...] = (
 """Raised for an invalid certificate, CSR or CRL. Parsing is lazy, so any field access can raise."""
 
 
-def _readable(certificate: x509.Certificate) -> x509.Certificate:
+def _parse_eagerly(certificate: x509.Certificate) -> x509.Certificate:
     """Parse the commonly used fields now, so that a malformed certificate fails early."""
     _ = certificate.issuer, certificate.subject, validity(certificate)
     return certificate
@@ -54,7 +54,7 @@ def _readable(certificate: x509.Certificate) -> x509.Certificate:
 
 def load_der(der: bytes) -> x509.Certificate:
     """Parse a DER certificate. Raises one of :data:`X509_ERRORS`."""
-    return _readable(x509.load_der_x509_certificate(der))
+    return _parse_eagerly(x509.load_der_x509_certificate(der))
 
 
 def validity(certificate: x509.Certificate) -> tuple[float, float]:
@@ -66,8 +66,8 @@ def load_certificates(data: bytes, where: str, key: str = "") -> list[x509.Certi
     """Parse all certificates in PEM *data*. Raises CertificateError if none or corrupt."""
     try:
         # The library raises ValueError if there is none.
-        return [_readable(each) for each in x509.load_pem_x509_certificates(data)]
-    except FAULTS as exc:
+        return [_parse_eagerly(each) for each in x509.load_pem_x509_certificates(data)]
+    except X509_ERRORS as exc:
         raise CertificateError(
             f"cannot read the certificate {where}",
             why="invalid PEM" if data.strip() else "the file is empty",
@@ -121,14 +121,14 @@ def sign(key: PrivateKeyTypes, text: bytes) -> bytes:
     return key.sign(text, ec.ECDSA(hashes.SHA256()))
 
 
-def has_signed(certificate: x509.Certificate, text: bytes, signature: bytes) -> bool:
+def is_valid_signature(certificate: x509.Certificate, text: bytes, signature: bytes) -> bool:
     """Return whether *signature* over *text* verifies with the certificate's ECDSA key."""
     key = certificate.public_key()
     if not isinstance(key, ec.EllipticCurvePublicKey):
         return False
     try:
         key.verify(signature, text, ec.ECDSA(hashes.SHA256()))
-    except FAULTS:
+    except X509_ERRORS:
         return False
     return True
 
@@ -147,22 +147,22 @@ def alternative_names(uris: Sequence[str], hosts: Sequence[str]) -> x509.Subject
     return x509.SubjectAlternativeName(names)
 
 
-def _names(certificate: x509.Certificate, *kinds: type[x509.GeneralName]) -> list[str]:
+def _san_values(certificate: x509.Certificate, *kinds: type[x509.GeneralName]) -> list[str]:
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except FAULTS:
+    except X509_ERRORS:
         return []
     return [str(name.value) for kind in kinds for name in names if isinstance(name, kind)]
 
 
-def holds_authority(certificate: x509.Certificate) -> bool:
+def is_ca_holder(certificate: x509.Certificate) -> bool:
     """Return whether the certificate marks its node as a holder of the CA key."""
-    return AUTHORITY_URI in _names(certificate, x509.UniformResourceIdentifier)
+    return AUTHORITY_URI in _san_values(certificate, x509.UniformResourceIdentifier)
 
 
 def node_name(certificate: x509.Certificate) -> str | None:
     """Return the node id from the certificate's ``urn:novacron:node:`` URI SAN, or None."""
-    uris = _names(certificate, x509.UniformResourceIdentifier)
+    uris = _san_values(certificate, x509.UniformResourceIdentifier)
     ids = [uri.removeprefix(NODE_URI) for uri in uris if uri.startswith(NODE_URI)]
     # Two node ids would let the holder impersonate either node.
     return ids[0] if len(ids) == 1 else None
@@ -170,16 +170,16 @@ def node_name(certificate: x509.Certificate) -> str | None:
 
 def host_names(certificate: x509.Certificate) -> list[str]:
     """Return the certificate's DNS and IP subject alternative names."""
-    return _names(certificate, x509.DNSName, x509.IPAddress)
+    return _san_values(certificate, x509.DNSName, x509.IPAddress)
 
 
-def check_dates(certificate: x509.Certificate, where: str, key: str, now: float) -> None:
+def check_validity(certificate: x509.Certificate, where: str, key: str, now: float) -> None:
     """Raise CertificateError if the certificate has expired, ClockSetBackError if not yet valid."""
     not_before, not_after = validity(certificate)
     if now < not_before:
         raise ClockSetBackError(
             f"cannot use {where}",
-            why=f"the certificate is not valid before {documents.to_text(not_before)}, but the host time is {documents.to_text(now)}",
+            why=f"the certificate is not valid before {documents.format_time(not_before)}, but the host time is {documents.format_time(now)}",
             remedy="set the clock (timedatectl), or replace the certificate if the clock is right; "
             "see the runbook clock-set-back",
             key=key,
@@ -187,7 +187,7 @@ def check_dates(certificate: x509.Certificate, where: str, key: str, now: float)
     if now >= not_after:
         raise CertificateError(
             f"cannot use {where}",
-            why=f"the certificate expired at {documents.to_text(not_after)}; the host time is {documents.to_text(now)}",
+            why=f"the certificate expired at {documents.format_time(not_after)}; the host time is {documents.format_time(now)}",
             remedy="ask the issuer to renew the certificate, or set the clock (timedatectl) if it is wrong; see the runbook expired-certificate",
             key=key,
         )
@@ -206,7 +206,7 @@ def check_key(
         )
 
 
-def check_purposes(chain: Sequence[x509.Certificate], where: str, key: str) -> None:
+def check_extended_key_usage(chain: Sequence[x509.Certificate], where: str, key: str) -> None:
     """Raise CertificateError unless the whole chain permits both serverAuth and clientAuth.
 
     Otherwise peers would fail every handshake with an unhelpful error.
@@ -256,28 +256,28 @@ def authority_name(certificate: x509.Certificate) -> str:
     """Return the CA's display name: the cluster name, or the id of the node that created it."""
     names = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
     text = names[0].value if names else ""
-    return (text if isinstance(text, str) else "").removeprefix(AUTHORITY_NAME)
+    return (text if isinstance(text, str) else "").removeprefix(CA_NAME_PREFIX)
 
 
-def is_authority(certificate: x509.Certificate) -> bool:
+def is_ca(certificate: x509.Certificate) -> bool:
     try:
         constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
-    except FAULTS:
+    except X509_ERRORS:
         return False
     return constraints.ca
 
 
-def issued_by(
+def chains_to_root(
     certificate: x509.Certificate,
     roots: Sequence[x509.Certificate],
     intermediates: Sequence[x509.Certificate],
     now: float,
 ) -> bool:
     """Return whether *certificate* has a valid chain to one of *roots*."""
-    return issuer_of(certificate, roots, intermediates, now) is not None
+    return find_issuer(certificate, roots, intermediates, now) is not None
 
 
-def issuer_of(
+def find_issuer(
     certificate: x509.Certificate,
     roots: Sequence[x509.Certificate],
     intermediates: Sequence[x509.Certificate],
@@ -285,16 +285,16 @@ def issuer_of(
 ) -> x509.Certificate | None:
     """Return the direct issuer of *certificate* if it chains to one of *roots*, else None."""
     current, issuer = certificate, None
-    for _ in range(_LONGEST_CHAIN):
+    for _ in range(_MAX_CHAIN_LENGTH):
         for candidate in (*roots, *intermediates):
-            if candidate.subject != current.issuer or not is_authority(candidate):
+            if candidate.subject != current.issuer or not is_ca(candidate):
                 continue
             not_before, not_after = validity(candidate)
             if not not_before <= now < not_after:
                 continue
             try:
                 current.verify_directly_issued_by(candidate)
-            except FAULTS:
+            except X509_ERRORS:
                 continue
             issuer = issuer or candidate
             if candidate in roots:
@@ -311,7 +311,7 @@ def is_handover(certificate: x509.Certificate) -> bool:
 
     RFC 4210 calls such a handover certificate "new with old".
     """
-    return certificate.subject == certificate.issuer and is_authority(certificate)
+    return certificate.subject == certificate.issuer and is_ca(certificate)
 
 
 def check_chain(
@@ -322,7 +322,7 @@ def check_chain(
     now: float,
 ) -> None:
     """Raise CertificateError unless ``chain[0]`` chains to one of *roots*."""
-    if not issued_by(chain[0], roots, chain[1:], now):
+    if not chains_to_root(chain[0], roots, chain[1:], now):
         raise CertificateError(
             f"cannot use {where}",
             why="the certificate is not signed by a trusted CA",

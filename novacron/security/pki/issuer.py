@@ -31,22 +31,22 @@ from novacron.security.pki.authority_copy import AuthorityCopy
 from novacron.security.pki.join_tokens import JoinTokens
 from novacron.security.pki.ledger import Issued, Ledger
 from novacron.security.pki.names import LOOPBACK, canonical_name
-from novacron.security.pki.requests import Request, check_request, make_request, refused
+from novacron.security.pki.requests import Csr, check_csr, create_csr, csr_error
 from novacron.security.pki.revocations import (
     RevocationList,
     Revocations,
     Revoked,
-    check_list,
-    list_builder,
+    crl_builder,
+    verify_crl,
 )
 from novacron.security.storage import read_file
 
-MOST_A_DAY = 12
+MAX_PER_NODE_PER_DAY = 12
 """Rate-limits a node that renews too often, before it fills the ledger."""
-MOST_ISSUED = 20_000
+MAX_LEDGER_ENTRIES = 20_000
 """Entries are 1.5 KiB each, and every issuance rewrites them all."""
-_ATTEMPTS = 3
-_LONGEST_VALIDITY = 825 * 86400.0
+_MAX_ATTEMPTS = 3
+_MAX_VALIDITY_SECONDS = 825 * 86400.0
 """The upper limit of security.certificate_days."""
 _SERIAL = re.compile(r"[0-9a-f]{24,39}|[1-7][0-9a-f]{39}")
 """Long enough to be unambiguous, and at most 159 bits (RFC 5280 allows 20 signed bytes)."""
@@ -80,7 +80,7 @@ class Grant(Record):
 def check_holds_authority(directory: DataDirectory, settings: SecuritySettings) -> None:
     """Raise NotAuthorityError unless this node holds the key of the built-in CA."""
     joined = (directory.pki / "joined.json").exists()
-    has_key = key_files.copies(directory) if joined else (directory.pki / "ca.key").exists()
+    has_key = key_files.list_copies(directory) if joined else (directory.pki / "ca.key").exists()
     if settings.certificate is not None or not has_key:
         raise NotAuthorityError(
             "this node cannot issue or revoke certificates",
@@ -127,33 +127,33 @@ class Issuer:
             names.
 
         Raises:
-          RequestRefusedError: See :func:`~novacron.security.pki.requests.check_request`.
+          RequestRefusedError: See :func:`~novacron.security.pki.requests.check_csr`.
           JoinConflictError: The node id belongs to another key.
           JoinTokenError: See :meth:`JoinTokens.claim_blocking`.
           StorageFailedError: A disk error occurred.
         """
         check_holds_authority(self.directory, self.settings)
-        asked = check_request(request)
-        with self.ledger.changing() as entries:
+        csr = check_csr(request)
+        with self.ledger.locked() as entries:
             for entry in entries:
                 if (
                     entry.token == token
-                    and (entry.key, entry.node_id) == (asked.key_hash, asked.node_id)
-                    and entry.live(self.now())
+                    and (entry.key, entry.node_id) == (csr.key_hash, csr.node_id)
+                    and entry.is_valid(self.now())
                 ):
                     # A retry after a lost response. Check the token again anyway.
-                    self.tokens.claim_blocking(token, asked.node_id, asked.key_hash)
-                    return self._grant(entry, asked)
-            self._check_key(asked, entries)
-            self._check_id(asked, entries, token)
-            self._check_room(asked, entries)
+                    self.tokens.claim_blocking(token, csr.node_id, csr.key_hash)
+                    return self._build_grant(entry, csr)
+            self._check_key_reuse(csr, entries)
+            self._check_id_conflict(csr, entries, token)
+            self._check_issue_limits(csr, entries)
             # Claim the token first: after a crash in between, only the same key can reuse it.
-            claimed = self.tokens.claim_blocking(token, asked.node_id, asked.key_hash)
+            claimed = self.tokens.claim_blocking(token, csr.node_id, csr.key_hash)
             if supersedes:
                 old = [entry.serial for entry in entries if entry.node_id in supersedes]
                 why = Revoked(self.now(), _REASONS["superseded"])
                 entries = self._revoke(entries, dict.fromkeys(old, why), whole_node=True)
-            return self._issue(asked, entries, token, claimed.node_name)
+            return self._issue(csr, entries, token, claimed.node_name)
 
     def renew(self, node_id: str, serial: str, request: bytes) -> Grant:
         """Issue a new certificate to *node_id*, which authenticated with the certificate *serial*.
@@ -165,40 +165,40 @@ class Issuer:
           StorageFailedError: A disk error occurred.
         """
         check_holds_authority(self.directory, self.settings)
-        asked = check_request(request)
-        if asked.node_id != node_id:
-            raise refused(f"the CSR is for node {asked.node_id}, but was sent by node {node_id}")
-        with self.ledger.changing() as entries:
+        csr = check_csr(request)
+        if csr.node_id != node_id:
+            raise csr_error(f"the CSR is for node {csr.node_id}, but was sent by node {node_id}")
+        with self.ledger.locked() as entries:
             now = self.now()
             revoked = {entry.serial for entry in entries if entry.revoked is not None}
             if serial in revoked or self._revocations.find(serial) is not None:
-                raise refused("the presented certificate is revoked")
-            self._check_key(asked, entries)
+                raise csr_error("the presented certificate is revoked")
+            self._check_key_reuse(csr, entries)
             for entry in reversed(entries):
                 if (
-                    entry.key == asked.key_hash
-                    and entry.live(now)
-                    and self._by_present_authority(entry)
+                    entry.key == csr.key_hash
+                    and entry.is_valid(now)
+                    and self._is_from_current_ca(entry)
                 ):
-                    return self._grant(entry, asked)
-            self._check_room(asked, entries)
+                    return self._build_grant(entry, csr)
+            self._check_issue_limits(csr, entries)
             bound = [entry.node_name for entry in entries if entry.node_id == node_id]
-            return self._issue(asked, entries, None, bound[-1] if bound else "")
+            return self._issue(csr, entries, None, bound[-1] if bound else "")
 
     def renew_own(self, names: Sequence[str]) -> tuple[bytes, Grant]:
         """Issue a new PEM key and certificate for this voter itself. Raises like :meth:`renew`."""
         key, serial = inspection.new_key(), f"{self.own_certificate().serial_number:x}"
-        grant = self.renew(self.node_id, serial, make_request(key, self.node_id, names))
+        grant = self.renew(self.node_id, serial, create_csr(key, self.node_id, names))
         return inspection.private_bytes(key), grant
 
-    def _by_present_authority(self, entry: Issued) -> bool:
+    def _is_from_current_ca(self, entry: Issued) -> bool:
         """Return whether the current issuing CA signed the certificate in *entry*."""
         bundle = self.authority.bundle()
         return bundle is None or (entry.authority or bundle.cluster) == self.authority.hashes()[0]
 
-    def _check_key(self, asked: Request, entries: Sequence[Issued]) -> None:
+    def _check_key_reuse(self, csr: Csr, entries: Sequence[Issued]) -> None:
         for entry in entries:
-            if entry.key != asked.key_hash:
+            if entry.key != csr.key_hash:
                 continue
             if entry.revoked is not None:
                 raise RequestRefusedError(
@@ -206,17 +206,17 @@ class Issuer:
                     why="a certificate for this key was revoked",
                     remedy="generate a new key: move the node's pki/joining.json elsewhere and run `novacron join` again",
                 )
-            if entry.node_id != asked.node_id:
+            if entry.node_id != csr.node_id:
                 raise JoinConflictError(
                     "CSR rejected",
                     why=f"the key already belongs to node {entry.node_id}",
                     remedy="give each node its own data directory; copied directories share their keys",
                 )
 
-    def _check_id(self, asked: Request, entries: Sequence[Issued], token: str) -> None:
-        if asked.node_id == self.node_id:
+    def _check_id_conflict(self, csr: Csr, entries: Sequence[Issued], token: str) -> None:
+        if csr.node_id == self.node_id:
             raise JoinConflictError(
-                f"node {asked.node_id} cannot join itself",
+                f"node {csr.node_id} cannot join itself",
                 why="the joining data directory has this node's id, so it is a copy of this node's directory",
                 remedy="start from an empty data directory",
                 key="system.node_id",
@@ -224,51 +224,47 @@ class Issuer:
         bound = found.node_id if (found := self.tokens.find(token)) else None
         for entry in entries:
             if (
-                entry.node_id == asked.node_id
-                and entry.key != asked.key_hash
-                and entry.live(self.now())
-                and bound != asked.node_id
+                entry.node_id == csr.node_id
+                and entry.key != csr.key_hash
+                and entry.is_valid(self.now())
+                and bound != csr.node_id
             ):
                 raise JoinConflictError(
-                    f"node {asked.node_id} already exists",
-                    why=f"that node has certificate {entry.serial} for a different key, valid until {documents.to_text(entry.not_after)}",
-                    remedy=f"if the node was reinstalled, create its token with `novacron token create --role node --node-id {asked.node_id}`; if it is a clone, give it its own data directory",
+                    f"node {csr.node_id} already exists",
+                    why=f"that node has certificate {entry.serial} for a different key, valid until {documents.format_time(entry.not_after)}",
+                    remedy=f"if the node was reinstalled, create its token with `novacron token create --role node --node-id {csr.node_id}`; if it is a clone, give it its own data directory",
                     key="system.node_id",
                 )
 
-    def _check_room(self, asked: Request, entries: Sequence[Issued]) -> None:
+    def _check_issue_limits(self, csr: Csr, entries: Sequence[Issued]) -> None:
         yesterday = self.now() - 86400.0
-        lately = sum(
-            entry.node_id == asked.node_id and entry.issued > yesterday for entry in entries
-        )
+        lately = sum(entry.node_id == csr.node_id and entry.issued > yesterday for entry in entries)
         what = "certificate issuance limit reached"
-        if lately >= MOST_A_DAY:
-            why = f"node {asked.node_id} received {lately} certificates in the last 24 hours"
+        if lately >= MAX_PER_NODE_PER_DAY:
+            why = f"node {csr.node_id} received {lately} certificates in the last 24 hours"
             raise TokenLimitError(what, why=why, remedy="find out why the node renews so often")
-        if len(entries) >= MOST_ISSUED:
+        if len(entries) >= MAX_LEDGER_ENTRIES:
             why = f"the ledger holds {len(entries)} certificates"
             raise TokenLimitError(
                 what, why=why, remedy="wait for entries to be pruned, 30 days after expiry"
             )
 
-    def _issue(
-        self, asked: Request, entries: list[Issued], token: str | None, node_name: str
-    ) -> Grant:
+    def _issue(self, csr: Csr, entries: list[Issued], token: str | None, node_name: str) -> Grant:
         if node_name:
-            every = dict.fromkeys((*asked.names, canonical_name(node_name)))
-            asked = asked._replace(names=tuple(every))
-        holder = asked.node_id == self.node_id
+            every = dict.fromkeys((*csr.names, canonical_name(node_name)))
+            csr = csr._replace(names=tuple(every))
+        holder = csr.node_id == self.node_id
         days, backdate = self.settings.certificate_days, self.settings.clock_tolerance
-        names, now = self._names(asked, entries), self.now()
+        names, now = self._available_names(csr, entries), self.now()
         certificate = self.authority.certify(
-            asked.key, asked.node_id, names, days, now, backdate, holder=holder
+            csr.key, csr.node_id, names, days, now, backdate, holder=holder
         )
         # Derive the issuer from the certificate: the CA may be rotated between two reads.
-        issuer = inspection.issuer_of(certificate, self.authority.certificates(), (), self.now())
+        issuer = inspection.find_issuer(certificate, self.authority.certificates(), (), self.now())
         entry = Issued(
             f"{certificate.serial_number:x}",
-            asked.node_id,
-            asked.key_hash,
+            csr.node_id,
+            csr.key_hash,
             tuple(names),
             now,
             certificate.not_valid_after_utc.timestamp(),
@@ -280,20 +276,20 @@ class Issuer:
         )
         # Record it before handing it out, so that it can always be revoked.
         self.ledger.write([*entries, entry])
-        return self._grant(entry, asked)
+        return self._build_grant(entry, csr)
 
-    def _names(self, asked: Request, entries: Sequence[Issued]) -> list[str]:
+    def _available_names(self, csr: Csr, entries: Sequence[Issued]) -> list[str]:
         """Return the requested names that no other node has, to prevent REST API impersonation."""
         now = self.now()
         taken = {
             name
             for entry in entries
-            if entry.node_id != asked.node_id and entry.live(now)
+            if entry.node_id != csr.node_id and entry.is_valid(now)
             for name in entry.names
         }
-        if asked.node_id != self.node_id:
+        if csr.node_id != self.node_id:
             taken |= set(inspection.host_names(self.own_certificate()))
-        return [name for name in asked.names if name in LOOPBACK or name not in taken]
+        return [name for name in csr.names if name in LOOPBACK or name not in taken]
 
     def own_certificate(self) -> x509.Certificate:
         path = self.directory.pki / "node.pem"
@@ -305,7 +301,7 @@ class Issuer:
         """Return this node's certificate as a ledger entry."""
         own = self.own_certificate()
         not_before, not_after = inspection.validity(own)
-        issuer = inspection.issuer_of(own, self.authority.certificates(), (), self.now())
+        issuer = inspection.find_issuer(own, self.authority.certificates(), (), self.now())
         return Issued(
             f"{own.serial_number:x}",
             self.node_id,
@@ -315,17 +311,17 @@ class Issuer:
             not_after,
             inspection.as_pem(own).decode(),
             authority=inspection.authority_hash(issuer),
-            holder=inspection.holds_authority(own),
+            holder=inspection.is_ca_holder(own),
         )
 
-    def _grant(self, entry: Issued, asked: Request) -> Grant:
-        left_out = tuple(name for name in asked.names if name not in entry.names)
+    def _build_grant(self, entry: Issued, csr: Csr) -> Grant:
+        left_out = tuple(name for name in csr.names if name not in entry.names)
         bundle = self.authority.bundle()
         chain = bundle.chain(self.now()) if bundle is not None else ""
         return Grant(
             entry.node_id,
             entry.serial,
-            entry.certificate + (chain if self._by_present_authority(entry) else ""),
+            entry.certificate + (chain if self._is_from_current_ca(entry) else ""),
             self.authority.path.read_text("ascii"),
             entry.not_after,
             left_out,
@@ -348,45 +344,45 @@ class Issuer:
         """
         check_holds_authority(self.directory, self.settings)
         target = target.lower().replace(":", "")
-        with self.ledger.changing() as entries:
-            chosen = self._chosen(target, entries)
+        with self.ledger.locked() as entries:
+            chosen = self._resolve_serials(target, entries)
             added = dict.fromkeys(chosen, Revoked(self.now(), _REASONS[reason]))
             self._revoke(entries, added, whole_node=target.lstrip("0") not in chosen)
             return sorted(chosen)
 
-    def take_back(self, found: RevocationList) -> bool:
+    def merge_crl(self, found: RevocationList) -> bool:
         """Reissue the CRL if *found* or the ledger has revocations it lacks; return whether it did.
 
         This happens when another voter issued *found*, or after a restore. Raises like
         :meth:`revoke`.
         """
         check_holds_authority(self.directory, self.settings)
-        with self.ledger.changing() as entries:
-            listed = self._kept(entries)
-            lost = self._valid(found.entries, entries)
+        with self.ledger.locked() as entries:
+            listed = self._required_revocations(entries)
+            lost = self._drop_expired(found.entries, entries)
             if lost.keys() | listed.keys() <= self._revocations.current.entries.keys():
                 return False
             self._revoke(entries, lost)
             return True
 
-    def sign_list_anew(self) -> bool:
+    def resign_crl(self) -> bool:
         """Re-sign the CRL if a previous CA signed it; return whether it did.
 
         Raises like :meth:`revoke`.
         """
-        with self.ledger.changing() as entries:
+        with self.ledger.locked() as entries:
             self._revocations.refresh_blocking()
             current = self._revocations.current
             if current.number == 0:
                 return False
             try:
-                check_list(current.pem, self.authority.certificates()[:1])
+                verify_crl(current.pem, self.authority.certificates()[:1])
             except RevocationListError:
-                self._publish(entries, {})
+                self._publish_crl(entries, {})
                 return True
             return False
 
-    def _chosen(self, target: str, entries: Sequence[Issued]) -> set[str]:
+    def _resolve_serials(self, target: str, entries: Sequence[Issued]) -> set[str]:
         own = self.own_certificate()
         # Other tools pad serial numbers to whole bytes.
         serial = target.lstrip("0")
@@ -397,7 +393,7 @@ class Issuer:
             nodes = {each for each in known if each.startswith(target)}
         if target not in known and target not in LOOPBACK:
             now = self.now()
-            nodes |= {one.node_id for one in entries if target in one.names and one.live(now)}
+            nodes |= {one.node_id for one in entries if target in one.names and one.is_valid(now)}
         if serial == f"{own.serial_number:x}" or nodes == {own_id}:
             raise JoinConflictError(
                 "refusing to revoke this node's own certificate",
@@ -430,11 +426,11 @@ class Issuer:
             remedy="list the issued certificates with `novacron certificate list`",
         )
 
-    def listed(self, entries: Sequence[Issued]) -> dict[str, Revoked]:
+    def active_revocations(self, entries: Sequence[Issued]) -> dict[str, Revoked]:
         """Return the CRL entries whose certificates have not expired."""
-        return self._valid(self._revocations.current.entries, entries)
+        return self._drop_expired(self._revocations.current.entries, entries)
 
-    def _kept(self, entries: Sequence[Issued]) -> dict[str, Revoked]:
+    def _required_revocations(self, entries: Sequence[Issued]) -> dict[str, Revoked]:
         """Return the unexpired revocations from both the CRL and the ledger.
 
         The CRL may be newer than a ledger restored from a backup.
@@ -444,15 +440,17 @@ class Issuer:
         for entry in entries:
             if entry.revoked is not None:
                 known.setdefault(entry.serial, Revoked(entry.revoked, entry.reason))
-        return self._valid(known, entries)
+        return self._drop_expired(known, entries)
 
-    def _valid(self, known: Mapping[str, Revoked], entries: Sequence[Issued]) -> dict[str, Revoked]:
+    def _drop_expired(
+        self, known: Mapping[str, Revoked], entries: Sequence[Issued]
+    ) -> dict[str, Revoked]:
         horizon = self.now() - 86400.0
         ends = {entry.serial: entry.not_after for entry in entries}
         return {
             serial: each
             for serial, each in known.items()
-            if ends.get(serial, each.at + _LONGEST_VALIDITY) > horizon
+            if ends.get(serial, each.at + _MAX_VALIDITY_SECONDS) > horizon
         }
 
     def _revoke(
@@ -471,15 +469,15 @@ class Issuer:
             ]
         # Write the ledger first: it blocks renewals, and an interrupted command can be repeated.
         self.ledger.write(marked)
-        self._publish(marked, added)
+        self._publish_crl(marked, added)
         return marked
 
-    def _publish(self, entries: Sequence[Issued], added: Mapping[str, Revoked]) -> None:
-        for _ in range(_ATTEMPTS):
-            listed = {**added, **self._kept(entries)}
+    def _publish_crl(self, entries: Sequence[Issued], added: Mapping[str, Revoked]) -> None:
+        for _ in range(_MAX_ATTEMPTS):
+            listed = {**added, **self._required_revocations(entries)}
             number = self._revocations.current.number + 1
-            builder = list_builder(listed, number, self.authority.certificate(), self.now())
-            if self._revocations.offer_blocking(self.authority.sign_list(builder)):
+            builder = crl_builder(listed, number, self.authority.certificate(), self.now())
+            if self._revocations.install_blocking(self.authority.sign_crl(builder)):
                 return
             # A peer delivered a newer CRL meanwhile: retry on top of it.
         raise RevocationListError(

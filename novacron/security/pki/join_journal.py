@@ -49,11 +49,11 @@ class Granted(Record):
     node_name: str = ""
 
 
-def journal(directory: DataDirectory) -> Path:
+def journal_path(directory: DataDirectory) -> Path:
     return directory.pki / "joining.json"
 
 
-def read_asked(directory: DataDirectory) -> Asked | None:
+def read_request(directory: DataDirectory) -> Asked | None:
     """Return the pending request of an earlier join attempt, or None."""
     try:
         asked = Asked._read(_read(directory)["asked"])
@@ -63,14 +63,16 @@ def read_asked(directory: DataDirectory) -> Asked | None:
     return asked
 
 
-def write_asked(directory: DataDirectory, asked: Asked) -> None:
-    write_document(journal(directory), {"version": 1, "state": "asked", "asked": asked._asdict()})
+def write_request(directory: DataDirectory, asked: Asked) -> None:
+    write_document(
+        journal_path(directory), {"version": 1, "state": "asked", "asked": asked._asdict()}
+    )
 
 
 def write_granted(directory: DataDirectory, granted: Granted) -> None:
     """Commit a granted join to the journal. On StorageFailedError, the request can be repeated."""
     body = {**granted._asdict(), "asked": granted.asked._asdict()}
-    write_document(journal(directory), {"version": 1, "state": "granted", "granted": body})
+    write_document(journal_path(directory), {"version": 1, "state": "granted", "granted": body})
 
 
 def finish(directory: DataDirectory) -> bool:
@@ -119,14 +121,14 @@ def finish(directory: DataDirectory) -> bool:
                 directory.quarantine(path)
             if data and not path.exists():
                 write_durably(path, data, mode=mode)
-        remove_durably(journal(directory))
+        remove_durably(journal_path(directory))
         fsync_directory(pki)
     return True
 
 
 def _read(directory: DataDirectory) -> dict[str, Any]:
     try:
-        return read_document(journal(directory)) or {}
+        return read_document(journal_path(directory)) or {}
     except ValueError:
         # Written atomically, so this is external damage; the request can be repeated.
         return {}

@@ -22,23 +22,23 @@ from novacron.record import Record
 from novacron.security.access.roles import Principal, Role
 from novacron.security.access.token_policy import (
     JOIN_PREFIX,
-    KEEP_DEAD,
+    RETENTION_SECONDS,
     CreatedToken,
     check_name,
+    generate_secret,
     hash_token,
-    mint,
 )
 from novacron.security.access.tokens import TokenFile, as_base64
 from novacron.security.errors import JoinTokenError, JoinTokenSharedError, TokenInvalidError
 from novacron.security.keys.references import register_token
 from novacron.security.storage import read_record
 
-LONGEST_TTL = 30 * 86400.0
-DEFAULT_TTL = 600.0
-GUESSES = 10
+MAX_TTL_SECONDS = 30 * 86400.0
+DEFAULT_TTL_SECONDS = 600.0
+MAX_FAILED_ATTEMPTS = 10
 """Wrong secrets per token id before it is locked until restart, so that guessing is noticed."""
-NEW_TOKEN = "create a token with `novacron token create --role node --ttl 10m` on a voter"
-NODE_NAME = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
+NEW_TOKEN_REMEDY = "create a token with `novacron token create --role node --ttl 10m` on a voter"
+NODE_NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
 """The same as for ``system.name``."""
 PENDING = "pending"
 _SECRET = re.compile(r"ncj_([0-9a-f]{16})_[A-Za-z0-9_-]{43}")
@@ -74,7 +74,7 @@ def parse(text: str) -> JoinTokenText:
         why = "the token is truncated"
     elif not text:
         why = "the token is empty"
-    remedy = f"{NEW_TOKEN}, and copy all of it"
+    remedy = f"{NEW_TOKEN_REMEDY}, and copy all of it"
     raise JoinTokenError("cannot use the join token", why=why, remedy=remedy)
 
 
@@ -129,8 +129,8 @@ class JoinToken(Record):
             "name": self.name,
             "role": "node",
             "resources": ["*"],
-            "created": documents.to_text(self.created),
-            "expires": documents.to_text(self.expires),
+            "created": documents.format_time(self.created),
+            "expires": documents.format_time(self.expires),
             "state": self.state(now),
             "node_id": self.used_by or self.node_id,
         }
@@ -157,18 +157,20 @@ class JoinTokens(TokenFile[JoinToken]):
         Raises:
           JoinTokenError: The token is invalid. Only a caller with the secret learns the reason.
         """
-        token = self.find(id_of(secret))
+        token = self.find(parse_id(secret))
         expected = token.hash if token is not None else _NO_HASH
         matches = hmac.compare_digest(hash_token(secret), expected)
         if token is None or not matches:
             _CHECKS.inc("unknown")
             if token is not None:
                 self._guesses[token.id] = self._guesses.get(token.id, 0) + 1
-            raise _refused("this node did not issue the token")
-        if self._guesses.get(token.id, 0) >= GUESSES:
+            raise _rejection_error("this node did not issue the token")
+        if self._guesses.get(token.id, 0) >= MAX_FAILED_ATTEMPTS:
             _CHECKS.inc("guessed")
-            raise _refused(f"the token is locked after {GUESSES} attempts with a wrong secret")
-        self._check_alive(token)
+            raise _rejection_error(
+                f"the token is locked after {MAX_FAILED_ATTEMPTS} attempts with a wrong secret"
+            )
+        self._check_usable(token)
         _CHECKS.inc("accepted")
         register_token(secret)
         return Principal("join", token.id, Role.JOIN)
@@ -183,11 +185,11 @@ class JoinTokens(TokenFile[JoinToken]):
           JoinTokenSharedError: Claim it in the cluster state, merge the result, and call again.
           StorageFailedError: The claim could not be saved; the token is still unused.
         """
-        with self._changing() as tokens:
+        with self._locked_tokens() as tokens:
             token = tokens.get(id)
             if token is None:
-                raise _refused("this node did not issue the token")
-            claimed = self.claimed(token, node_id, key)
+                raise _rejection_error("this node did not issue the token")
+            claimed = self.mark_used(token, node_id, key)
             if claimed != token:
                 if token.published:
                     raise JoinTokenSharedError(
@@ -198,11 +200,11 @@ class JoinTokens(TokenFile[JoinToken]):
                 self._save({**tokens, id: claimed})
             return claimed
 
-    def claimed(self, token: JoinToken, node_id: str, key: str) -> JoinToken:
+    def mark_used(self, token: JoinToken, node_id: str, key: str) -> JoinToken:
         """Return a copy of *token* marked as used by *key*. Raises like :meth:`claim_blocking`."""
-        self._check_alive(token)
+        self._check_usable(token)
         if token.node_id is not None and token.node_id != node_id:
-            raise _refused(
+            raise _rejection_error(
                 f"the token is for node {token.node_id}, but was presented by node {node_id}",
                 f"if this host was reinstalled, set system.node_id to {token.node_id} and join with an empty data directory; otherwise create a token for this node: `novacron token create --role node --node-id {node_id}`",
             )
@@ -210,15 +212,15 @@ class JoinTokens(TokenFile[JoinToken]):
             return token._replace(used=self._now(), used_by=node_id, used_key=key)
         if hmac.compare_digest(token.used_key, key) and token.used_by == node_id:
             return token
-        raise _refused(
-            f"the token was already used by node {token.used_by} at {documents.to_text(token.used)}",
+        raise _rejection_error(
+            f"the token was already used by node {token.used_by} at {documents.format_time(token.used)}",
             f"create a new token; if you do not recognize that node, revoke its certificate: `novacron certificate revoke {token.used_by}`",
         )
 
     def merge_blocking(self, shared: Iterable[JoinToken]) -> dict[str, JoinToken]:
         """Merge join tokens from the cluster state into the file; return those still retained."""
-        horizon = self._now() - KEEP_DEAD
-        with self._changing() as before:
+        horizon = self._now() - RETENTION_SECONDS
+        with self._locked_tokens() as before:
             tokens = dict(before)
             for token in shared:
                 if token.expires > horizon:
@@ -230,20 +232,22 @@ class JoinTokens(TokenFile[JoinToken]):
 
     def begin_publishing_blocking(self, id: str) -> None:
         """Mark a join token as possibly known to other nodes."""
-        with self._changing() as tokens:
+        with self._locked_tokens() as tokens:
             token = tokens.get(id)
             if token is not None and not token.published:
                 self._save({**tokens, id: token._replace(published=PENDING)})
 
-    def _check_alive(self, token: JoinToken) -> None:
+    def _check_usable(self, token: JoinToken) -> None:
         now = self._now()
         if token.revoked is not None:
             _CHECKS.inc("revoked")
-            raise _refused(f"the token was revoked at {documents.to_text(token.revoked)}")
+            raise _rejection_error(
+                f"the token was revoked at {documents.format_time(token.revoked)}"
+            )
         if now >= token.expires:
             _CHECKS.inc("expired")
-            raise _refused(
-                f"the token expired at {documents.to_text(token.expires)}; the time on the issuing node is {documents.to_text(now)}",
+            raise _rejection_error(
+                f"the token expired at {documents.format_time(token.expires)}; the time on the issuing node is {documents.format_time(now)}",
             )
 
     def create_blocking(
@@ -254,9 +258,9 @@ class JoinTokens(TokenFile[JoinToken]):
         node_name: str = "",
     ) -> CreatedToken:
         """Create and store a join token. Raises TokenInvalidError or TokenLimitError."""
-        name, ttl = name or node_name or "a node", DEFAULT_TTL if ttl is None else ttl
+        name, ttl = name or node_name or "a node", DEFAULT_TTL_SECONDS if ttl is None else ttl
         check_name(name)
-        if not 1 <= ttl <= LONGEST_TTL:
+        if not 1 <= ttl <= MAX_TTL_SECONDS:
             raise TokenInvalidError(
                 "cannot create the join token",
                 why="the TTL must be between 1 second and 30 days",
@@ -268,20 +272,20 @@ class JoinTokens(TokenFile[JoinToken]):
                 why=f"invalid node id {node_id[:64]!r}",
                 remedy="use the UUID in the joining node's identity.json, or omit the id to allow any node",
             )
-        if node_name and re.fullmatch(NODE_NAME, node_name) is None:
+        if node_name and re.fullmatch(NODE_NAME_PATTERN, node_name) is None:
             raise TokenInvalidError(
                 "cannot create the join token",
                 why=f"invalid node name {node_name[:64]!r}",
                 remedy="use 1 to 63 letters, digits, dots, hyphens and underscores",
             )
-        created, now = mint(JOIN_PREFIX), self._now()
+        created, now = generate_secret(JOIN_PREFIX), self._now()
         token = JoinToken(created.id, name, hash_token(created.secret), now, now + ttl, node_id)
         self._add(token._replace(node_name=node_name))
         return created
 
-    def void_before_blocking(self, moment: float) -> int:
+    def revoke_before_blocking(self, moment: float) -> int:
         """Revoke the active join tokens created before *moment*, and return their count."""
-        with self._changing() as tokens:
+        with self._locked_tokens() as tokens:
             now = self._now()
             voided = {
                 id: token._replace(revoked=now)
@@ -292,10 +296,10 @@ class JoinTokens(TokenFile[JoinToken]):
                 self._save({**tokens, **voided})
             return len(voided)
 
-    def _current(self) -> dict[str, JoinToken]:
-        tokens, stamp = self._known
+    def _current_tokens(self) -> dict[str, JoinToken]:
+        tokens, stamp = self._cache
         try:
-            return tokens if documents.stamp(self.path) == stamp else self._load() or {}
+            return tokens if documents.file_stamp(self.path) == stamp else self._load() or {}
         except SecurityError:
             # Fail closed while the file is unreadable; the next token creation reports why.
             return {}
@@ -308,11 +312,11 @@ class JoinTokens(TokenFile[JoinToken]):
         return {"version": 1, "tokens": entries}
 
 
-def id_of(secret: str) -> str | None:
+def parse_id(secret: str) -> str | None:
     """Return the id part of a join token secret, or None if it is malformed."""
     shaped = _SECRET.fullmatch(secret)
     return shaped[1] if shaped else None
 
 
-def _refused(why: str, remedy: str = NEW_TOKEN) -> JoinTokenError:
+def _rejection_error(why: str, remedy: str = NEW_TOKEN_REMEDY) -> JoinTokenError:
     return JoinTokenError("join token rejected", why=why, remedy=remedy)

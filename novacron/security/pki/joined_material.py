@@ -2,7 +2,7 @@
 
 ``pki/node.pem`` holds the key and certificate, ``pki/ca.pem`` the CA pinned by the join token, and
 ``pki/joined.json`` the time and source of the join. A peer renews the certificate while the node
-runs (:mod:`novacron.cluster.trust`); once it has expired, peers reject the node and it must rejoin.
+runs (:mod:`novacron.cluster.trust.component`); once it has expired, peers reject the node and it must rejoin.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ from novacron.security.errors import CertificateError, NotAuthorityError
 from novacron.security.keys.references import read_secret_file, register
 from novacron.security.pki import key_files, trust_bundle
 from novacron.security.pki.material import Material, MaterialSource
-from novacron.security.pki.names import MOST_NAMES, canonical_name
-from novacron.security.storage import held, read_document, read_file, read_record, write_file
+from novacron.security.pki.names import MAX_NAMES, canonical_name
+from novacron.security.storage import file_lock, read_document, read_file, read_record, write_file
 
 if TYPE_CHECKING:
     from novacron.security.pki.issuer import Grant, Issuer
 
-JOIN_AGAIN = "rejoin: create a token on a voter with `novacron token create --role node --node-id {node_id}`, then run `novacron join HOST:PORT --token …` here; see the runbook join-refused"
+REJOIN_REMEDY = "rejoin: create a token on a voter with `novacron token create --role node --node-id {node_id}`, then run `novacron join HOST:PORT --token …` here; see the runbook join-refused"
 
 
 class Joined(Record):
@@ -82,7 +82,7 @@ class JoinedMaterial(MaterialSource):
         super().__init__(directory, settings, node_id, now)
         more = map(canonical_name, joined.names)
         # Cap at the CSR limit: missing names would trigger an immediate renewal.
-        self.wanted = tuple(dict.fromkeys((*names, *more)))[:MOST_NAMES]
+        self.required_names = tuple(dict.fromkeys((*names, *more)))[:MAX_NAMES]
         self.joined = joined
 
     def material(self, *, force: bool = False) -> Material:
@@ -99,30 +99,30 @@ class JoinedMaterial(MaterialSource):
                 remedy="request a new certificate with `novacron certificate renew` while the node is running",
             )
         data, ca_data = self._read(self.path), self._read(self.authority_path)
-        found = self._recorded(data, ca_data) or self._examine(data, ca_data)
+        found = self._load_verified(data, ca_data) or self._verify(data, ca_data)
         warning = ""
-        if self.now() > found.not_after - self._window(found) / 2:
+        if self.now() > found.not_after - self._renewal_window_seconds(found) / 2:
             # Half of the renewal window has passed without a renewal.
-            warning = f"The node's certificate expires at {documents.to_text(found.not_after)} and has not been renewed: make sure that a node with the CA key is reachable through network.seeds."
+            warning = f"The node's certificate expires at {documents.format_time(found.not_after)} and has not been renewed: make sure that a node with the CA key is reachable through network.seeds."
         self._warn_of_expiry(warning)
         return found
 
-    def due(self, material: Material) -> float:
+    def renewal_time(self, material: Material) -> float:
         """Return when to renew the certificate, in seconds since the epoch; 0 for immediately.
 
         Renewal is immediate if names are missing, the CA was rotated, or a voter's certificate is
         not yet valid. The window depends on the certificate's own validity period, which the CA
         chooses.
         """
-        missing = set(self.wanted) - set(material.names) - set(self.joined.left_out)
+        missing = set(self.required_names) - set(material.names) - set(self.joined.left_out)
         # Needs the CA key: a peer will not renew a certificate that it considers invalid.
-        early = self.now() < material.not_before and key_files.copies(self.directory)
+        early = self.now() < material.not_before and key_files.list_copies(self.directory)
         if missing or early or material.issuer != material.authorities[0]:
             return 0.0
-        return material.not_after - self._window(material)
+        return material.not_after - self._renewal_window_seconds(material)
 
-    def _window(self, material: Material) -> float:
-        return min(self.renew_before, (material.not_after - material.not_before) / 3)
+    def _renewal_window_seconds(self, material: Material) -> float:
+        return min(self.renew_before_seconds, (material.not_after - material.not_before) / 3)
 
     def _read(self, path: Path) -> bytes:
         if (data := read_file(path)) is None:
@@ -130,35 +130,37 @@ class JoinedMaterial(MaterialSource):
                 f"cannot find {path}",
                 why="this node joined a cluster, but the file it received is missing",
                 remedy="restore the file from a backup, or "
-                + JOIN_AGAIN.format(node_id=self.node_id),
+                + REJOIN_REMEDY.format(node_id=self.node_id),
             )
         return data
 
-    def _trusted(self, ca_data: bytes = b"") -> tuple[list[Any], trust_bundle.TrustBundle | None]:
+    def _load_trust(
+        self, ca_data: bytes = b""
+    ) -> tuple[list[Any], trust_bundle.TrustBundle | None]:
         """Parse the CA certificates and trust bundle from *ca_data*, or else from the CA file."""
         from novacron.security.pki.inspection import load_certificates
 
         ca_data, where = ca_data or self._read(self.authority_path), str(self.authority_path)
         return load_certificates(ca_data, where), trust_bundle.read(ca_data, where)
 
-    def _examine(self, data: bytes, ca_data: bytes) -> Material:
+    def _verify(self, data: bytes, ca_data: bytes) -> Material:
         from novacron.security.pki.inspection import load_certificates
 
         # rejects a key that other users can read
         read_secret_file(self.path, key="system.data_dir")
-        roots, bundle = self._trusted(ca_data)
+        roots, bundle = self._load_trust(ca_data)
         try:
             check_granted(data, data, roots, self.node_id, str(self.path), self.now())
         except CertificateError as exc:
             why, issuer = exc.why, load_certificates(data, str(self.path))[0].issuer
             if bundle is not None and bundle.former and issuer == roots[0].subject:
-                why += f": the cluster CA was rotated (as of {documents.to_text(bundle.made)}) before this node got a certificate from the new CA"
-            remedy = JOIN_AGAIN.format(node_id=self.node_id)
-            if key_files.copies(self.directory):
+                why += f": the cluster CA was rotated (as of {documents.format_time(bundle.made)}) before this node got a certificate from the new CA"
+            remedy = REJOIN_REMEDY.format(node_id=self.node_id)
+            if key_files.list_copies(self.directory):
                 remedy = f"run `novacron certificate renew` here, or {remedy}"
             raise CertificateError(exc.what, why=why, remedy=remedy) from exc
         register(data.partition(b"-----BEGIN CERTIFICATE")[0])
-        return self._record(data, ca_data)
+        return self._save_verified(data, ca_data)
 
     def install(self, key: bytes, certificate: bytes) -> None:
         """Verify and durably install a newly issued PEM key and certificate.
@@ -167,9 +169,9 @@ class JoinedMaterial(MaterialSource):
           CertificateError, ClockSetBackError: Verification failed; nothing was changed.
           StorageFailedError: The write failed; nothing was changed.
         """
-        from novacron.security.pki.inspection import as_pem, is_handover, issued_by
+        from novacron.security.pki.inspection import as_pem, chains_to_root, is_handover
 
-        (roots, bundle), where = self._trusted(), "the new certificate"
+        (roots, bundle), where = self._load_trust(), "the new certificate"
         granted, *chain = check_granted(certificate, key, roots, self.node_id, where, self.now())
         # If the CA that signed the handover is retired, the trust bundle, signed by both CAs,
         # vouches for it. A forged handover would make outdated peers reject this node.
@@ -178,7 +180,7 @@ class JoinedMaterial(MaterialSource):
             each
             for each in chain
             if is_handover(each)
-            and (as_pem(each) == handover or issued_by(each, roots, (), self.now()))
+            and (as_pem(each) == handover or chains_to_root(each, roots, (), self.now()))
         ]
         register(key)
         # Re-encode the parsed certificates: the peer's text may contain extra data that the checks
@@ -190,13 +192,13 @@ class JoinedMaterial(MaterialSource):
 
         Raises like :meth:`Issuer.renew` and :meth:`install`.
         """
-        key, grant = issuer.renew_own(self.wanted)
+        key, grant = issuer.renew_own(self.required_names)
         self.install(key, grant.certificate.encode())
         if grant.left_out != self.joined.left_out:
-            self.leave_out(grant.left_out)
+            self.save_omitted_names(grant.left_out)
         return grant
 
-    def leave_out(self, names: Sequence[str]) -> None:
+    def save_omitted_names(self, names: Sequence[str]) -> None:
         """Record that *names* belong to another node, so that they are not requested again."""
         joined = self.joined._replace(left_out=tuple(names))
         write_file(self.directory.pki / "joined.json", joined.encode())
@@ -212,13 +214,13 @@ class JoinedMaterial(MaterialSource):
         from novacron.security.pki.inspection import authority_hash
 
         # On a voter, `novacron pki rotate` may be changing the same file.
-        with held(self.directory.pki / "ca.lock"):
-            roots, present = self._trusted()
+        with file_lock(self.directory.pki / "ca.lock"):
+            roots, present = self._load_trust()
             offered = trust_bundle.check(data, roots, self.now())
             if present is not None and offered.number <= present.number:
                 return False
             write_file(self.authority_path, offered.pem(), mode=0o644)
-            key_files.remove_copies(self.directory, keep=map(authority_hash, self._trusted()[0]))
+            key_files.remove_copies(self.directory, keep=map(authority_hash, self._load_trust()[0]))
         return True
 
     def install_authority(self, data: bytes) -> bool:
@@ -229,18 +231,18 @@ class JoinedMaterial(MaterialSource):
         from novacron.security.pki import inspection
 
         where = "the renewed CA certificate"
-        present, bundle = self._trusted()
+        present, bundle = self._load_trust()
         offered = inspection.load_certificates(data, where)
         if bundle is not None or len(offered) != 1 or len(present) != 1 or offered[0] == present[0]:
             return False
         new, old = offered[0], present[0]
         same_key = inspection.key_hash(new.public_key()) == inspection.key_hash(old.public_key())
-        if not same_key or new.subject != old.subject or not inspection.is_authority(new):
+        if not same_key or new.subject != old.subject or not inspection.is_ca(new):
             raise CertificateError(
                 f"refusing {where}",
                 why="the certificate does not belong to the CA that this node joined",
             )
-        inspection.check_dates(new, where, "", self.now())
+        inspection.check_validity(new, where, "", self.now())
         # The self-signature proves that the key holder created it, not the relaying peer.
         inspection.check_chain([new], [new], where, "", self.now())
         if new.not_valid_after_utc <= old.not_valid_after_utc:
@@ -260,7 +262,7 @@ def check_granted(
 
     chain = inspection.load_certificates(certificate, where)
     private_key = inspection.load_private_key(key, where, "")
-    inspection.check_dates(chain[0], where, "", now)
+    inspection.check_validity(chain[0], where, "", now)
     inspection.check_key(chain[0], private_key, where, "")
     inspection.check_name(chain[0], node_id, where, "")
     inspection.check_chain(chain, roots, where, "", now)

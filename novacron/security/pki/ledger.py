@@ -15,9 +15,9 @@ from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.record import Record
 from novacron.security.errors import CertificateError
-from novacron.security.storage import held, read_document, read_record, write_document
+from novacron.security.storage import file_lock, read_document, read_record, write_document
 
-KEEP_EXPIRED = 30 * 86400.0
+RETENTION_SECONDS = 30 * 86400.0
 """How long an entry stays listed after its certificate expires."""
 
 
@@ -46,7 +46,7 @@ class Issued(Record):
     node_revoked: bool = False
     """Whether the whole node was revoked, and not only this certificate."""
 
-    def live(self, now: float) -> bool:
+    def is_valid(self, now: float) -> bool:
         return self.revoked is None and now < self.not_after
 
     def state(self, now: float, former: Collection[str] = ()) -> str:
@@ -63,28 +63,28 @@ class Issued(Record):
             "node_id": self.node_id,
             "state": self.state(now, former),
             "authority": self.authority or None,
-            "issued": documents.to_text(self.issued),
-            "not_after": documents.to_text(self.not_after),
+            "issued": documents.format_time(self.issued),
+            "not_after": documents.format_time(self.not_after),
             "names": list(self.names),
             "token": self.token,
-            "revoked": None if self.revoked is None else documents.to_text(self.revoked),
+            "revoked": None if self.revoked is None else documents.format_time(self.revoked),
             "reason": self.reason or None,
         }
 
 
 def key_holders(entries: Sequence[Issued], now: float) -> set[str]:
     """Return the ids of the nodes whose newest valid certificate marks them as CA key holders."""
-    newest = {entry.node_id: entry for entry in entries if entry.live(now)}
+    newest = {entry.node_id: entry for entry in entries if entry.is_valid(now)}
     return {node_id for node_id, entry in newest.items() if entry.holder}
 
 
-def worth_keeping(entries: Collection[Issued], now: float) -> list[Issued]:
+def prune_expired(entries: Collection[Issued], now: float) -> list[Issued]:
     """Return the ledger entries without those past their retention period.
 
     A revoked node's rejoin entry is retained as long as the revocation, which would otherwise apply
     to its renewals again.
     """
-    horizon = now - KEEP_EXPIRED
+    horizon = now - RETENTION_SECONDS
     revoked = {one.node_id for one in entries if one.node_revoked and one.not_after > horizon}
     return [
         one
@@ -102,12 +102,12 @@ class Ledger:
         self._now = now
 
     @contextlib.contextmanager
-    def changing(self) -> Iterator[list[Issued]]:
+    def locked(self) -> Iterator[list[Issued]]:
         """Lock the ledger and yield its entries; save changes with :meth:`write`.
 
         Raises as :meth:`read`, and LockedError.
         """
-        with held(self._lock_path):
+        with file_lock(self._lock_path):
             yield self.read()
 
     def read(self) -> list[Issued]:
@@ -131,5 +131,5 @@ class Ledger:
 
     def write(self, entries: Sequence[Issued]) -> None:
         """Prune and save the ledger entries. On StorageFailedError, the file is unchanged."""
-        kept = [entry._asdict() for entry in worth_keeping(entries, self._now())]
+        kept = [entry._asdict() for entry in prune_expired(entries, self._now())]
         write_document(self.path, {"version": 1, "issued": kept})

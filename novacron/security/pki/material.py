@@ -24,7 +24,7 @@ from novacron.security.pki.trust_bundle import TrustBundle
 from novacron.security.pki.trust_bundle import read as read_bundle
 from novacron.security.storage import disk_errors, read_record
 
-_DAY = 86400.0
+_DAY_SECONDS = 86400.0
 _TIMES = ("not_before", "not_after", "ca_not_after")
 
 
@@ -75,7 +75,7 @@ class MaterialSource(ABC):
         self.path = Path(settings.certificate or directory.pki / "node.pem")
         self.authority_path = Path(settings.ca_certificate or directory.pki / "ca.pem")
         self._record_path = directory.pki / "verified.json"
-        self.renew_before = settings.renew_before_days * _DAY
+        self.renew_before_seconds = settings.renew_before_days * _DAY_SECONDS
         self.warnings: list[str] = []
         """Operator warnings added by :meth:`material`."""
         self.expiry_warning = ""
@@ -103,19 +103,19 @@ class MaterialSource(ABC):
             sum.update(part)
         return sum.hexdigest()
 
-    def _recorded(self, data: bytes, ca_data: bytes, *key: bytes) -> Material | None:
+    def _load_verified(self, data: bytes, ca_data: bytes, *key: bytes) -> Material | None:
         """Return these files' cached verification result if the certificate is valid now."""
         try:
             body = documents.decode(self._record_path.read_bytes())
             if body["digest"] != self._digest(data, ca_data, *key):
                 return None
-            found = self._material(body, data, ca_data)
+            found = self._build_material(body, data, ca_data)
         except (OSError, ValueError, KeyError):
             # Missing, corrupt or from an older release: verify the files again.
             return None
         return found if found.not_before <= self.now() < found.not_after else None
 
-    def _record(self, data: bytes, ca_data: bytes, *key: bytes) -> Material:
+    def _save_verified(self, data: bytes, ca_data: bytes, *key: bytes) -> Material:
         """Cache that these files passed verification, and return their material."""
         from novacron.security.pki import inspection
 
@@ -126,23 +126,23 @@ class MaterialSource(ABC):
             "version": 1,
             "digest": self._digest(data, ca_data, *key),
             "serial": f"{own.serial_number:x}",
-            **dict(zip(_TIMES, map(documents.to_text, times), strict=True)),
+            **dict(zip(_TIMES, map(documents.format_time, times), strict=True)),
             "names": inspection.host_names(own),
             "authorities": list(dict.fromkeys(map(inspection.authority_hash, roots))),
             "issuer": inspection.authority_hash(
-                inspection.issuer_of(own, roots, chain, self.now())
+                inspection.find_issuer(own, roots, chain, self.now())
             ),
         }
-        material = self._material(body, data, ca_data)
+        material = self._build_material(body, data, ca_data)
         with disk_errors("write", self._record_path):
             # No fsync: a cache lost in a power failure is rebuilt.
             write_atomically(self._record_path, documents.encode(body))
         return material
 
-    def _material(self, body: dict[str, Any], data: bytes, ca_data: bytes) -> Material:
+    def _build_material(self, body: dict[str, Any], data: bytes, ca_data: bytes) -> Material:
         return read_record(
             Material,
-            body | {name: documents.from_text(body[name]) for name in _TIMES},
+            body | {name: documents.parse_time(body[name]) for name in _TIMES},
             certificate=self.path,
             private_key=self.path,
             authority=self.authority_path,

@@ -7,7 +7,7 @@ import socket
 
 from novacron.address import host_of, is_wildcard
 
-MOST_NAMES = 16
+MAX_NAMES = 16
 """Subject alternative names per certificate issued to another node."""
 
 LOOPBACK = ("localhost", "127.0.0.1", "::1")

@@ -14,7 +14,7 @@ from novacron.system_calls import memfd_create
 from novacron.text import as_utf8
 
 
-class OutsideMaterial(MaterialSource):
+class ExternalMaterial(MaterialSource):
     """Files named by ``ca_certificate``, ``certificate`` and ``private_key``."""
 
     kind = "outside"
@@ -23,20 +23,20 @@ class OutsideMaterial(MaterialSource):
 
     def material(self, *, force: bool = False) -> Material:
         files = self._read_files()
-        found = self._recorded(*files)
+        found = self._load_verified(*files)
         if found is None:
-            self._examine(*files)
-            found = self._record(*files)
+            self._verify(*files)
+            found = self._save_verified(*files)
         warning = ""
-        if self.now() > found.not_after - self.renew_before:
-            warning = f"The certificate {self.path} expires at {documents.to_text(found.not_after)}; replace the file, and the node will reload it without a restart."
+        if self.now() > found.not_after - self.renew_before_seconds:
+            warning = f"The certificate {self.path} expires at {documents.format_time(found.not_after)}; replace the file, and the node will reload it without a restart."
         self._warn_of_expiry(warning)
         key_path = self._key_path(self.settings.private_key or "", files[2], found.digest)
         return found._replace(private_key=key_path)
 
     def check(self) -> None:
         """Verify the external certificate files without changing anything."""
-        self._examine(*self._read_files())
+        self._verify(*self._read_files())
 
     def _read_files(self) -> tuple[bytes, bytes, bytes]:
         names = ("ca_certificate", "certificate", "private_key")
@@ -53,7 +53,7 @@ class OutsideMaterial(MaterialSource):
             read_secret(self.settings.private_key or "", key="security.private_key"),
         )
 
-    def _examine(self, data: bytes, ca_data: bytes, key_data: bytes) -> None:
+    def _verify(self, data: bytes, ca_data: bytes, key_data: bytes) -> None:
         """Raise unless the certificate, CA, private key and node id all match."""
         from novacron.security.pki import inspection
 
@@ -64,11 +64,11 @@ class OutsideMaterial(MaterialSource):
             key_data, self.settings.private_key or "", "security.private_key"
         )
         now = self.now()
-        inspection.check_dates(chain[0], where, key, now)
-        inspection.check_purposes(chain, where, key)
+        inspection.check_validity(chain[0], where, key, now)
+        inspection.check_extended_key_usage(chain, where, key)
         inspection.check_key(chain[0], private_key, where, "security.private_key")
         for root in roots:
-            inspection.check_dates(root, authority, "security.ca_certificate", now)
+            inspection.check_validity(root, authority, "security.ca_certificate", now)
         inspection.check_chain(chain, roots, where, "security.ca_certificate", now)
         inspection.check_name(chain[0], self.node_id, where, key)
 

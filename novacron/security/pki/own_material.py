@@ -16,7 +16,7 @@ from novacron.security.pki.material import Material, MaterialSource
 from novacron.security.pki.trust_bundle import TrustBundle, own_chain
 from novacron.security.storage import disk_errors, write_file
 
-_DAY = 86400.0
+_DAY_SECONDS = 86400.0
 
 
 class OwnMaterial(MaterialSource):
@@ -38,12 +38,12 @@ class OwnMaterial(MaterialSource):
     ) -> None:
         super().__init__(directory, settings, node_id, now)
         self._keyring = keyring
-        self.wanted = tuple(names)
+        self.required_names = tuple(names)
         # A window as long as the validity period would renew at every check.
-        self.renew_before = min(
-            self.renew_before,
-            settings.certificate_days * _DAY / 3,
-            settings.ca_days * _DAY / 3,
+        self.renew_before_seconds = min(
+            self.renew_before_seconds,
+            settings.certificate_days * _DAY_SECONDS / 3,
+            settings.ca_days * _DAY_SECONDS / 3,
         )
 
     def material(self, *, force: bool = False) -> Material:
@@ -51,43 +51,45 @@ class OwnMaterial(MaterialSource):
         # The slow path handles missing or unreadable files.
         with contextlib.suppress(OSError):
             data = self.path.read_bytes()
-            found = None if force else self._recorded(data, self.authority_path.read_bytes())
+            found = None if force else self._load_verified(data, self.authority_path.read_bytes())
             if (
                 found is not None
-                and now < min(found.not_after, found.ca_not_after) - self.renew_before
-                and set(self.wanted) <= set(found.names)
+                and now < min(found.not_after, found.ca_not_after) - self.renew_before_seconds
+                and set(self.required_names) <= set(found.names)
                 and found.issuer == found.authorities[0]
                 and data.endswith(own_chain(found.bundle, now))
             ):
                 return found
-        return self._examine(now, force)
+        return self._verify_or_issue(now, force)
 
-    def backdated(self, present: Material) -> Material:
+    def reissue_backdated(self, present: Material) -> Material:
         """Reissue a certificate that is not yet valid because the clock went back.
 
         Either time could be the wrong one, so the new certificate is valid at both.
         """
         now = self.now()
-        return self._examine(now, True, (present.not_after - now) / _DAY)
+        return self._verify_or_issue(now, True, (present.not_after - now) / _DAY_SECONDS)
 
-    def _examine(self, now: float, force: bool, min_days: float = 0.0) -> Material:
+    def _verify_or_issue(self, now: float, force: bool, min_days: float = 0.0) -> Material:
         from novacron.security.pki.authority import Authority
         from novacron.security.pki.inspection import load_certificates
 
         authority = Authority(self.directory, self._keyring, self.settings.ca_days)
         days = max(min_days, self.settings.certificate_days)
         backdate = self.settings.clock_tolerance
-        ca_data = authority.ensure(self.node_id, now, self.renew_before, backdate, force=force)
+        ca_data = authority.ensure_certificate(
+            self.node_id, now, self.renew_before_seconds, backdate, force=force
+        )
         roots = load_certificates(ca_data, str(authority.path), "security.ca_days")
         with disk_errors("read", self.path):
             data = read_secret_file(self.path, key="system.data_dir") if self.path.exists() else b""
-        if not data or force or not self._usable(data, roots, authority.bundle(), now):
-            data = authority.issue(self.node_id, self.wanted, days, now, backdate)
+        if not data or force or not self._is_reusable(data, roots, authority.bundle(), now):
+            data = authority.issue(self.node_id, self.required_names, days, now, backdate)
             write_file(self.path, data)
         register(data.partition(b"-----BEGIN CERTIFICATE")[0])
-        return self._record(data, ca_data)
+        return self._save_verified(data, ca_data)
 
-    def _usable(self, data: bytes, roots: Any, bundle: TrustBundle | None, now: float) -> bool:
+    def _is_reusable(self, data: bytes, roots: Any, bundle: TrustBundle | None, now: float) -> bool:
         """Return whether the certificate on disk can stay in use instead of being reissued.
 
         Raises:
@@ -108,11 +110,11 @@ class OwnMaterial(MaterialSource):
         chosen = own_chain(bundle, now)
         try:
             if now < chain[0].not_valid_before_utc.timestamp():
-                inspection.check_dates(chain[0], where, "", now)
+                inspection.check_validity(chain[0], where, "", now)
             inspection.check_key(chain[0], private_key, where, "")
             inspection.check_name(chain[0], self.node_id, where, "")
             replaced = bundle is not None and bundle.former and chain[0].issuer == roots[0].subject
-            if replaced and not inspection.issued_by(chain[0], roots, (), now):
+            if replaced and not inspection.chains_to_root(chain[0], roots, (), now):
                 return False  # issued before a CA rotation, which keeps the subject
             inspection.check_chain(chain, roots, where, "", now)
         except CertificateError as exc:
@@ -124,11 +126,11 @@ class OwnMaterial(MaterialSource):
         not_after = chain[0].not_valid_after_utc.timestamp()
         names = set(inspection.host_names(chain[0]))
         return (
-            now < not_after - self.renew_before
-            and set(self.wanted) <= names
-            and inspection.issued_by(chain[0], roots[:1], (), now)
+            now < not_after - self.renew_before_seconds
+            and set(self.required_names) <= names
+            and inspection.chains_to_root(chain[0], roots[:1], (), now)
             and data.endswith(chosen)
             and len(chain) == 1 + chosen.count(b"-----BEGIN CERTIFICATE")
             # Certificates from releases without join support lack the CA holder mark.
-            and inspection.holds_authority(chain[0])
+            and inspection.is_ca_holder(chain[0])
         )

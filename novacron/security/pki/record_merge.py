@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from novacron.record import Record
 from novacron.security.pki.issuer import Issuer
 from novacron.security.pki.join_tokens import JoinToken
-from novacron.security.pki.ledger import Issued, worth_keeping
+from novacron.security.pki.ledger import Issued, prune_expired
 from novacron.security.pki.revocations import RevocationList, Revoked
 from novacron.security.pki.rotation_status import NodeReport, RotationStatus
 from novacron.security.pki.trust_bundle import SETTLED
@@ -46,7 +46,7 @@ def merge_certificate(known: Issued | None, other: Issued) -> Issued:
 def merge_ledger(issuer: Issuer, others: Iterable[Issued]) -> list[Issued]:
     """Merge *others* and this node's certificate into the ledger; return its entries. Blocks."""
     now = issuer.now()
-    with issuer.ledger.changing() as before:
+    with issuer.ledger.locked() as before:
         merged = {entry.serial: entry for entry in before}
         for entry in others:
             merged[entry.serial] = merge_certificate(merged.get(entry.serial), entry)
@@ -54,7 +54,7 @@ def merge_ledger(issuer: Issuer, others: Iterable[Issued]) -> list[Issued]:
         # revoke it.
         own = issuer.own_entry()
         merged.setdefault(own.serial, own)
-        entries = sorted(worth_keeping(merged.values(), now), key=lambda entry: entry.issued)
+        entries = sorted(prune_expired(merged.values(), now), key=lambda entry: entry.issued)
         entries = _revoke_late_renewals(entries, now)
         if entries != before:
             issuer.ledger.write(entries)
@@ -76,7 +76,7 @@ def _revoke_late_renewals(entries: Sequence[Issued], now: float) -> list[Issued]
             del revocations[entry.node_id]
     return [
         entry._replace(revoked=now, reason=revocations[entry.node_id].reason, node_revoked=True)
-        if entry.live(now) and entry.node_id in revocations
+        if entry.is_valid(now) and entry.node_id in revocations
         else entry
         for entry in entries
     ]
@@ -85,14 +85,14 @@ def _revoke_late_renewals(entries: Sequence[Issued], now: float) -> list[Issued]
 def merge_into_files(issuer: Issuer, others: AuthorityRecords) -> AuthorityRecords:
     """Merge *others* into this node's files; returns all current records. Blocks."""
     entries = merge_ledger(issuer, others.certificates.values())
-    issuer.take_back(RevocationList(0, others.revocations, b""))
+    issuer.merge_crl(RevocationList(0, others.revocations, b""))
     tokens = issuer.tokens.merge_blocking(others.tokens.values())
     reports: dict[str, NodeReport] = {}
     bundle = issuer.authority.bundle()
     if bundle is not None and bundle.stage != SETTLED:
         status, issuing = RotationStatus(issuer.directory), issuer.authority.hashes()[0]
         for node_id, report in others.reports.items():
-            status.note(node_id, report, issuing)
+            status.save_report(node_id, report, issuing)
         reports = status.read()
     certificates = {entry.serial: entry for entry in entries}
-    return AuthorityRecords(tokens, certificates, issuer.listed(entries), reports)
+    return AuthorityRecords(tokens, certificates, issuer.active_revocations(entries), reports)

@@ -20,15 +20,15 @@ from novacron.environment.identity import UUID
 from novacron.record import Record
 from novacron.security.errors import RequestRefusedError
 from novacron.security.pki.inspection import (
-    FAULTS,
     NODE_URI,
+    X509_ERRORS,
     alternative_names,
     key_hash,
     node_subject,
 )
-from novacron.security.pki.names import MOST_NAMES
+from novacron.security.pki.names import MAX_NAMES
 
-MOST_BYTES = 16 * 1024
+MAX_CSR_BYTES = 16 * 1024
 """A CSR with sixteen names is about 1 KiB."""
 _HOST = re.compile(
     r"(?=.{1,253}$)(?:[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?\.)*[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
@@ -36,7 +36,7 @@ _HOST = re.compile(
 """An RFC 1123 host name, plus underscores, which occur in practice. No wildcards."""
 
 
-class Request(Record):
+class Csr(Record):
     """A CSR validated by :func:`check_csr`."""
 
     node_id: str
@@ -45,20 +45,18 @@ class Request(Record):
     key_hash: str
 
 
-def make_request(
-    key: CertificateIssuerPrivateKeyTypes, node_id: str, names: Sequence[str]
-) -> bytes:
+def create_csr(key: CertificateIssuerPrivateKeyTypes, node_id: str, names: Sequence[str]) -> bytes:
     """Create a PEM CSR for a node, signed with *key*."""
     return (
         x509.CertificateSigningRequestBuilder()
         .subject_name(node_subject(node_id))
-        .add_extension(alternative_names([NODE_URI + node_id], names[:MOST_NAMES]), critical=False)
+        .add_extension(alternative_names([NODE_URI + node_id], names[:MAX_NAMES]), critical=False)
         .sign(key, hashes.SHA256())
         .public_bytes(serialization.Encoding.PEM)
     )
 
 
-def check_request(data: bytes) -> Request:
+def check_csr(data: bytes) -> Csr:
     """Parse and validate a PEM CSR.
 
     Only ECDSA P-256 and P-384 keys are accepted. Every TLS library supports them, and Ed25519 or
@@ -68,25 +66,25 @@ def check_request(data: bytes) -> Request:
       RequestRefusedError: The CSR is malformed or badly signed, or does not name exactly one node
         and at most sixteen hosts.
     """
-    if len(data) > MOST_BYTES:
-        raise refused(f"the CSR is larger than {MOST_BYTES} bytes")
+    if len(data) > MAX_CSR_BYTES:
+        raise csr_error(f"the CSR is larger than {MAX_CSR_BYTES} bytes")
     try:
         request = x509.load_pem_x509_csr(data)
         key = request.public_key()
         signed = request.is_signature_valid
-    except FAULTS as exc:
-        raise refused("not a valid PEM CSR") from exc
+    except X509_ERRORS as exc:
+        raise csr_error("not a valid PEM CSR") from exc
     if not isinstance(key, ec.EllipticCurvePublicKey) or key.curve.name not in (
         "secp256r1",
         "secp384r1",
     ):
-        raise refused("the key must be ECDSA P-256 or P-384")
+        raise csr_error("the key must be ECDSA P-256 or P-384")
     if not signed:
-        raise refused("the CSR signature does not match its public key")
+        raise csr_error("the CSR signature does not match its public key")
     try:
         alternatives = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except FAULTS as exc:
-        raise refused("the CSR has no subject alternative names") from exc
+    except X509_ERRORS as exc:
+        raise csr_error("the CSR has no subject alternative names") from exc
     uris: list[str] = []
     names: list[str] = []
     for name in alternatives:
@@ -103,19 +101,19 @@ def check_request(data: bytes) -> Request:
             if _is_address(host):
                 # It would become an IP SAN, and a different spelling would evade the check against
                 # other nodes' names.
-                raise refused(f"{host[:80]!r} is an IP address, but was requested as a DNS name")
+                raise csr_error(f"{host[:80]!r} is an IP address, but was requested as a DNS name")
             names.append(host)
         else:
-            raise refused("unsupported type of subject alternative name")
+            raise csr_error("unsupported type of subject alternative name")
     node_id = uris[0].removeprefix(NODE_URI) if len(uris) == 1 else ""
     if not uris or uris[0] == node_id or UUID.fullmatch(node_id) is None:
-        raise refused(f"the CSR must have exactly one URI SAN {NODE_URI}<UUID>")
-    if len(names) > MOST_NAMES:
-        raise refused(f"the CSR has {len(names)} host names, but the limit is {MOST_NAMES}")
+        raise csr_error(f"the CSR must have exactly one URI SAN {NODE_URI}<UUID>")
+    if len(names) > MAX_NAMES:
+        raise csr_error(f"the CSR has {len(names)} host names, but the limit is {MAX_NAMES}")
     for name in names:
         if not _is_address(name) and _HOST.fullmatch(name) is None:
-            raise refused(f"invalid host name or IP address {name[:80]!r}")
-    return Request(node_id, tuple(dict.fromkeys(names)), key, key_hash(key))
+            raise csr_error(f"invalid host name or IP address {name[:80]!r}")
+    return Csr(node_id, tuple(dict.fromkeys(names)), key, key_hash(key))
 
 
 def _is_address(name: str) -> bool:
@@ -126,5 +124,5 @@ def _is_address(name: str) -> bool:
     return True
 
 
-def refused(why: str) -> RequestRefusedError:
+def csr_error(why: str) -> RequestRefusedError:
     return RequestRefusedError("CSR rejected", why=why)

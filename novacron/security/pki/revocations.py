@@ -22,7 +22,7 @@ from novacron.record import Record
 from novacron.security.errors import RevocationListError
 from novacron.security.storage import (
     disk_errors,
-    held,
+    file_lock,
     read_document,
     read_file,
     write_document,
@@ -32,8 +32,8 @@ from novacron.security.storage import (
 if TYPE_CHECKING:
     from cryptography import x509
 
-MOST_ENTRIES: Final = 8192
-MOST_BYTES: Final = 480 * 1024
+MAX_CRL_ENTRIES: Final = 8192
+MAX_CRL_BYTES: Final = 480 * 1024
 """In DER, at about 40 bytes per entry. Fits in one peer message."""
 
 _NUMBER = Gauge(
@@ -51,7 +51,7 @@ class Revoked(Record):
 
     def __str__(self) -> str:
         reason = f" ({self.reason})" if self.reason else ""
-        return f"was revoked at {documents.to_text(self.at)}{reason}"
+        return f"was revoked at {documents.format_time(self.at)}{reason}"
 
 
 class RevocationList(Record):
@@ -63,10 +63,10 @@ class RevocationList(Record):
     pem: bytes
 
 
-NONE: Final = RevocationList(0, {}, b"")
+EMPTY_CRL: Final = RevocationList(0, {}, b"")
 
 
-def check_list(data: bytes, roots: Sequence[x509.Certificate]) -> RevocationList:
+def verify_crl(data: bytes, roots: Sequence[x509.Certificate]) -> RevocationList:
     """Parse a PEM CRL and verify its signature against *roots*.
 
     Raises:
@@ -75,41 +75,41 @@ def check_list(data: bytes, roots: Sequence[x509.Certificate]) -> RevocationList
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import Encoding
 
-    from novacron.security.pki.inspection import FAULTS
+    from novacron.security.pki.inspection import X509_ERRORS
 
-    if len(data) > 2 * MOST_BYTES:
-        raise _refused("the CRL is too large")
+    if len(data) > 2 * MAX_CRL_BYTES:
+        raise _crl_error("the CRL is too large")
     try:
         found = x509.load_pem_x509_crl(data)
         der = found.public_bytes(Encoding.DER)
         number = found.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
         issuer = found.issuer
     except x509.ExtensionNotFound as exc:
-        raise _refused("the CRL Number extension is missing") from exc
-    except FAULTS as exc:
-        raise _refused("not a valid PEM CRL") from exc
-    if len(der) > MOST_BYTES or len(found) > MOST_ENTRIES:
-        raise _refused(f"the CRL has more than {MOST_ENTRIES} entries")
+        raise _crl_error("the CRL Number extension is missing") from exc
+    except X509_ERRORS as exc:
+        raise _crl_error("not a valid PEM CRL") from exc
+    if len(der) > MAX_CRL_BYTES or len(found) > MAX_CRL_ENTRIES:
+        raise _crl_error(f"the CRL has more than {MAX_CRL_ENTRIES} entries")
     if not 0 < number < 2**63:
-        raise _refused("the CRL number is out of range")
+        raise _crl_error("the CRL number is out of range")
     for root in roots:
         if root.subject != issuer:
             continue
         try:
             if found.is_signature_valid(root.public_key()):  # type: ignore[arg-type]
                 break
-        except FAULTS:
+        except X509_ERRORS:
             continue
     else:
-        raise _refused("the CRL is not signed by a trusted CA")
+        raise _crl_error("the CRL is not signed by a trusted CA")
     try:
-        entries = {f"{each.serial_number:x}": _entry(each) for each in found}
-    except FAULTS as exc:
-        raise _refused("a CRL entry is corrupt") from exc
+        entries = {f"{each.serial_number:x}": _parse_entry(each) for each in found}
+    except X509_ERRORS as exc:
+        raise _crl_error("a CRL entry is corrupt") from exc
     return RevocationList(number, entries, data)
 
 
-def _entry(found: x509.RevokedCertificate) -> Revoked:
+def _parse_entry(found: x509.RevokedCertificate) -> Revoked:
     from cryptography import x509
 
     try:
@@ -119,7 +119,7 @@ def _entry(found: x509.RevokedCertificate) -> Revoked:
     return Revoked(found.revocation_date_utc.timestamp(), reason)
 
 
-def list_builder(
+def crl_builder(
     listed: Mapping[str, Revoked], number: int, authority: x509.Certificate, now: float
 ) -> x509.CertificateRevocationListBuilder:
     """Build an unsigned CRL for the CA *authority*. Raises RevocationListError if it is full."""
@@ -127,10 +127,10 @@ def list_builder(
 
     from cryptography import x509
 
-    if len(listed) > MOST_ENTRIES:
+    if len(listed) > MAX_CRL_ENTRIES:
         raise RevocationListError(
             "cannot revoke more certificates",
-            why=f"the CRL already has {MOST_ENTRIES} unexpired certificates",
+            why=f"the CRL already has {MAX_CRL_ENTRIES} unexpired certificates",
             remedy="shorten the certificate lifetime, so that entries expire sooner",
             key="security.certificate_days",
         )
@@ -172,7 +172,7 @@ class Revocations:
         self._authorities: tuple[str, ...] = ()
         self._stamp: documents.Stamp | None = None
         self._mutex = threading.Lock()
-        self.current = NONE
+        self.current = EMPTY_CRL
         self._earlier_path = directory.pki / "crl-earlier.json"
         self._earlier: dict[str, Revoked] = {}
 
@@ -183,7 +183,7 @@ class Revocations:
     @property
     def changed_on_disk(self) -> bool:
         """Whether the CRL file changed since it was read. Costs a ``stat``."""
-        return documents.stamp(self.path) != self._stamp
+        return documents.file_stamp(self.path) != self._stamp
 
     def open_blocking(
         self, authorities: Sequence[str], roots: Callable[[], Sequence[x509.Certificate]]
@@ -198,7 +198,7 @@ class Revocations:
           StorageFailedError: A disk error occurred.
         """
         self._authorities, self._roots = tuple(authorities), roots
-        self._use(NONE, None)
+        self._set_current(EMPTY_CRL, None)
         self._read_earlier()
         try:
             self.refresh_blocking()
@@ -209,7 +209,7 @@ class Revocations:
             ]
         return []
 
-    def rely_on(self, authorities: Sequence[str]) -> None:
+    def set_trusted_cas(self, authorities: Sequence[str]) -> None:
         """Set the key hashes of the trusted CAs, without changing the current CRL.
 
         The CRL on disk is verified again at the next start, unless :meth:`save_cache_blocking` is
@@ -217,7 +217,7 @@ class Revocations:
         """
         self._authorities = tuple(authorities)
 
-    def remember_blocking(self) -> None:
+    def save_cache_blocking(self) -> None:
         """Verify the current CRL again and cache the result for the next boot.
 
         Raises:
@@ -225,8 +225,8 @@ class Revocations:
           StorageFailedError: The cache cannot be written.
         """
         with self._mutex:
-            if self.current is not NONE:
-                self._record(check_list(self.current.pem, self._roots()))
+            if self.current is not EMPTY_CRL:
+                self._save_verified(verify_crl(self.current.pem, self._roots()))
 
     def refresh_blocking(self) -> bool:
         """Reload the CRL file if it changed; return whether it holds a newer CRL.
@@ -236,7 +236,7 @@ class Revocations:
           StorageFailedError: The file cannot be read.
         """
         with self._mutex:
-            stamp = documents.stamp(self.path)
+            stamp = documents.file_stamp(self.path)
             if stamp == self._stamp:
                 return False
             data = read_file(self.path)
@@ -244,38 +244,38 @@ class Revocations:
                 # Deleted at run time: continue to use the loaded CRL.
                 self._stamp = stamp
                 return False
-            found = self._recorded(data)
+            found = self._load_verified(data)
             if found is None:
                 try:
-                    found = check_list(data, self._roots())
+                    found = verify_crl(data, self._roots())
                 except BaseException:
                     # Do not reread an invalid CRL; a valid one that cannot be cached is retried.
                     self._stamp = stamp
                     raise
-                self._record(found)
+                self._save_verified(found)
             newer = found.number > self.current.number
             if newer:
                 self._read_earlier()
-            self._use(found if newer else self.current, stamp)
+            self._set_current(found if newer else self.current, stamp)
             return newer
 
-    def offer_blocking(self, data: bytes) -> bool:
+    def install_blocking(self, data: bytes) -> bool:
         """Verify a PEM CRL and durably install it if newer; return whether it was installed.
 
         Raises:
           RevocationListError: The CRL is invalid.
           StorageFailedError: The CRL cannot be saved, and is not used.
         """
-        found = check_list(data, self._roots())
-        with held(self._lock_path):
+        found = verify_crl(data, self._roots())
+        with file_lock(self._lock_path):
             self.refresh_blocking()
             with self._mutex:
                 if found.number <= self.current.number:
                     return False
-                self._keep_dropped(found)
+                self._save_dropped_entries(found)
                 write_file(self.path, found.pem, mode=0o644)
-                self._record(found)
-                self._use(found, documents.stamp(self.path))
+                self._save_verified(found)
+                self._set_current(found, documents.file_stamp(self.path))
                 return True
 
     def _read_earlier(self) -> None:
@@ -287,16 +287,16 @@ class Revocations:
                 for serial, (at, reason) in stored.items()
             }
 
-    def _keep_dropped(self, newer: RevocationList) -> None:
+    def _save_dropped_entries(self, newer: RevocationList) -> None:
         known = {**self._earlier, **self.current.entries}
         dropped = [(serial, each) for serial, each in known.items() if serial not in newer.entries]
-        earlier = dict(sorted(dropped, key=lambda item: item[1].at)[-MOST_ENTRIES:])
+        earlier = dict(sorted(dropped, key=lambda item: item[1].at)[-MAX_CRL_ENTRIES:])
         if earlier != self._earlier:
             entries = {serial: list(each) for serial, each in earlier.items()}
             write_document(self._earlier_path, {"version": 1, "entries": entries})
             self._earlier = earlier
 
-    def _use(self, found: RevocationList, stamp: documents.Stamp | None) -> None:
+    def _set_current(self, found: RevocationList, stamp: documents.Stamp | None) -> None:
         self.current, self._stamp = found, stamp
         _NUMBER.set(found.number)
         _ENTRIES.set(len(found.entries))
@@ -306,7 +306,7 @@ class Revocations:
     def _digest(self, data: bytes) -> str:
         return hashlib.sha256(data + ",".join(self._authorities).encode()).hexdigest()
 
-    def _recorded(self, data: bytes) -> RevocationList | None:
+    def _load_verified(self, data: bytes) -> RevocationList | None:
         try:
             body: dict[str, Any] = documents.decode(self._record_path.read_bytes())
             if body["digest"] != self._digest(data):
@@ -320,7 +320,7 @@ class Revocations:
             # Missing or corrupt: verify again.
             return None
 
-    def _record(self, found: RevocationList) -> None:
+    def _save_verified(self, found: RevocationList) -> None:
         body = {
             "version": 1,
             "digest": self._digest(found.pem),
@@ -331,5 +331,5 @@ class Revocations:
             write_atomically(self._record_path, documents.encode(body))
 
 
-def _refused(why: str) -> RevocationListError:
+def _crl_error(why: str) -> RevocationListError:
     return RevocationListError("CRL rejected", why=why)

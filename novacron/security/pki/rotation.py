@@ -29,11 +29,11 @@ from novacron.security.errors import RotationError
 from novacron.security.pki.inspection import as_pem, key_hash, load_certificates, new_key
 from novacron.security.pki.issuer import Issuer
 from novacron.security.pki.rotation_status import RotationStatus
-from novacron.security.pki.trust_bundle import BEGUN, ISSUING, MOST_FORMER, SETTLED, TrustBundle
-from novacron.security.storage import disk_errors, held
+from novacron.security.pki.trust_bundle import BEGUN, ISSUING, MAX_FORMER_CAS, SETTLED, TrustBundle
+from novacron.security.storage import disk_errors, file_lock
 
-_DAY = 86400.0
-_NEXT = {
+_DAY_SECONDS = 86400.0
+_NEXT_COMMANDS = {
     "none": "novacron pki rotate begin",
     "beginning": "novacron pki rotate begin",
     BEGUN: "novacron pki rotate issue",
@@ -56,7 +56,7 @@ class NodeState(Record):
     """Why the node is not ready for the next step; empty if it is."""
 
     def describe(self) -> dict[str, Any]:
-        return {**self._asdict(), "valid_until": documents.to_text(self.valid_until)}
+        return {**self._asdict(), "valid_until": documents.format_time(self.valid_until)}
 
 
 class Progress(Record):
@@ -76,10 +76,10 @@ class Progress(Record):
     @property
     def next(self) -> str:
         """The command for the next rotation step."""
-        return _NEXT[self.stage]
+        return _NEXT_COMMANDS[self.stage]
 
     @property
-    def behind(self) -> list[NodeState]:
+    def lagging_nodes(self) -> list[NodeState]:
         return [node for node in self.nodes if node.lacks]
 
     def describe(self) -> dict[str, Any]:
@@ -90,7 +90,7 @@ class Progress(Record):
             "old_authority": self.old,
             "new_authority": self.new or None,
             "next": self.next,
-            "ready": not self.behind,
+            "ready": not self.lagging_nodes,
             "nodes": [node.describe() for node in self.nodes],
         }
 
@@ -114,12 +114,12 @@ class Rotation:
         if bundle.stage != SETTLED:
             stage = bundle.stage
             new, old = roots if stage == ISSUING else reversed(roots)
-        elif self._left() is not None:
+        elif self._successor_key_path() is not None:
             if bundle.former and self._authority.has_former_key(bundle.former[-1]):
                 stage, new, old = "finishing", roots[0], bundle.former[-1]
             else:
                 stage = "beginning"
-        nodes = self._nodes(stage, bundle.number, new)
+        nodes = self._node_states(stage, bundle.number, new)
         return Progress(stage, bundle.number, bundle.cluster, old, new, nodes)
 
     def _bundle(self) -> TrustBundle:
@@ -130,21 +130,21 @@ class Rotation:
     def _publish(self, stage: str, **changes: Any) -> None:
         self._authority.publish(self._bundle()._replace(stage=stage, made=self._now(), **changes))
 
-    def _left(self) -> Path | None:
+    def _successor_key_path(self) -> Path | None:
         return next(iter(sorted(self._authority.successors())), None)
 
-    def _nodes(self, stage: str, number: int, new: str) -> tuple[NodeState, ...]:
+    def _node_states(self, stage: str, number: int, new: str) -> tuple[NodeState, ...]:
         if stage not in (BEGUN, ISSUING):
             return ()
-        now, said = self._now(), self.status.read()
+        now, reports = self._now(), self.status.read()
         newest = {
             entry.node_id: entry
             for entry in sorted(self._issuer.ledger.read(), key=lambda entry: entry.issued)
-            if entry.live(now)
+            if entry.is_valid(now)
         }
         found = []
         for node_id, entry in sorted(newest.items()):
-            report = said.get(node_id)
+            report = reports.get(node_id)
             roots = report.number if report is not None else None
             if report is not None and report.issuer == new:
                 certificate = "new"
@@ -164,14 +164,14 @@ class Rotation:
     # --- Steps ----------------------------------------------------------------------------------
 
     @contextmanager
-    def _at(self, *stages: str, step: str) -> Iterator[Progress]:
+    def _locked_at_stage(self, *stages: str, step: str) -> Iterator[Progress]:
         """Lock ``ca.pem``, and raise RotationError unless the rotation is at one of *stages*."""
-        with held(self._authority.lock_path):
+        with file_lock(self._authority.lock_path):
             progress = self.progress()
             if progress.stage not in stages:
                 raise RotationError(
                     f"cannot {step}",
-                    why=_SAID[progress.stage],
+                    why=_STAGE_DESCRIPTIONS[progress.stage],
                     remedy=_REMEDIES.get((step, progress.stage), f"run `{progress.next}`"),
                 )
             yield progress
@@ -182,19 +182,19 @@ class Rotation:
         Raises:
           RotationError: The rotation is at a later stage.
         """
-        with self._at("none", "beginning", BEGUN, step=BEGIN) as progress:
+        with self._locked_at_stage("none", "beginning", BEGUN, step=BEGIN) as progress:
             if progress.stage == BEGUN:
                 return progress
             authority, now = self._authority, self._now()
-            left = self._left()
+            left = self._successor_key_path()
             if left is not None:
-                key = authority.open_key(left)
+                key = authority.read_key_file(left)
             else:
                 key = new_key()
                 authority.write_key(authority.successor_path(key_hash(key.public_key())), key)
             root = authority.certificate()
-            new = authority.self_signed(key, root.subject, now, self._settings.clock_tolerance)
-            self.status.forget()
+            new = authority.self_sign(key, root.subject, now, self._settings.clock_tolerance)
+            self.status.clear()
             self._publish(BEGUN, roots=(as_pem(root).decode(), new))
         return self.progress()
 
@@ -204,18 +204,18 @@ class Rotation:
         Raises:
           RotationError: The rotation has not begun, or has finished.
         """
-        with self._at(BEGUN, ISSUING, step=ISSUE) as progress:
+        with self._locked_at_stage(BEGUN, ISSUING, step=ISSUE) as progress:
             if progress.stage == BEGUN:
                 authority, now = self._authority, self._now()
                 # The handover accompanies new certificates until the last old one expires; a node
                 # offline for longer must rejoin anyway.
-                ends = now + (self._settings.certificate_days + 1) * _DAY
-                key = authority.key_of(progress.new).public_key()
-                handover = authority.handover(key, now, self._settings.clock_tolerance, ends)
+                ends = now + (self._settings.certificate_days + 1) * _DAY_SECONDS
+                key = authority.load_key(progress.new).public_key()
+                handover = authority.cross_sign(key, now, self._settings.clock_tolerance, ends)
                 ends = load_certificates(handover.encode(), "")[0].not_valid_after_utc.timestamp()
                 roots = self._bundle().roots[::-1]
                 self._publish(ISSUING, roots=roots, handover=handover, handover_ends=ends)
-        self._issuer.sign_list_anew()
+        self._issuer.resign_crl()
         return self.progress()
 
     def finish(
@@ -234,29 +234,29 @@ class Rotation:
         """
         if self.progress().stage == ISSUING:
             renew_own()
-            self._issuer.sign_list_anew()
+            self._issuer.resign_crl()
         voided = 0
-        with self._at(ISSUING, "finishing", step=FINISH) as progress:
+        with self._locked_at_stage(ISSUING, "finishing", step=FINISH) as progress:
             if progress.stage == ISSUING:
-                if progress.behind and not force:
-                    raise _not_ready(progress)
+                if progress.lagging_nodes and not force:
+                    raise _not_ready_error(progress)
                 bundle = self._bundle()
-                voided = self._issuer.tokens.void_before_blocking(bundle.made)
-                former = (*bundle.former, progress.old)[-MOST_FORMER:]
+                voided = self._issuer.tokens.revoke_before_blocking(bundle.made)
+                former = (*bundle.former, progress.old)[-MAX_FORMER_CAS:]
                 self._publish(SETTLED, roots=bundle.roots[:1], former=former)
-            self.status.forget()
+            self.status.clear()
             self._authority.destroy_former_key()
         return self.progress(), voided
 
     def abort(self) -> Progress:
         """Discard the new CA key (idempotent). Raises RotationError once it is the issuer."""
-        with self._at("none", "beginning", BEGUN, step=ABORT) as progress:
+        with self._locked_at_stage("none", "beginning", BEGUN, step=ABORT) as progress:
             if progress.stage == BEGUN:
                 self._publish(SETTLED, roots=self._bundle().roots[:1])
             for path in list(self._authority.successors()):
                 with disk_errors("remove", path):
                     remove_durably(path)
-            self.status.forget()
+            self.status.clear()
         return self.progress()
 
 
@@ -264,7 +264,7 @@ BEGIN = "begin the CA rotation"
 ISSUE = "switch issuance to the new CA"
 FINISH = "finish the CA rotation"
 ABORT = "abort the CA rotation"
-_SAID = {
+_STAGE_DESCRIPTIONS = {
     "none": "no CA rotation is in progress",
     "beginning": "the begin command was interrupted",
     BEGUN: "the old CA is still the issuer",
@@ -278,8 +278,8 @@ _REMEDIES = {
 }
 
 
-def _not_ready(progress: Progress) -> RotationError:
-    behind = progress.behind
+def _not_ready_error(progress: Progress) -> RotationError:
+    behind = progress.lagging_nodes
     named = [f"node {node.node_id}: {node.lacks}" for node in behind[:8]]
     more = [f"and {len(behind) - 8} more"] if len(behind) > 8 else []
     return RotationError(

@@ -9,7 +9,7 @@ from __future__ import annotations
 from novacron.data_directory import DataDirectory
 from novacron.durable import remove_durably
 from novacron.record import Record
-from novacron.security.storage import disk_errors, held, read_document, write_document
+from novacron.security.storage import disk_errors, file_lock, read_document, write_document
 
 
 class NodeReport(Record):
@@ -51,9 +51,9 @@ class RotationStatus:
         except (ValueError, KeyError, TypeError, AttributeError):
             return {}
 
-    def note(self, node_id: str, found: NodeReport, issuing: str) -> None:
+    def save_report(self, node_id: str, found: NodeReport, issuing: str) -> None:
         """Store a node's report if it is newer than the stored one. Raises StorageFailedError."""
-        with held(self._lock_path):
+        with file_lock(self._lock_path):
             known = self.read()
             if not found.supersedes(known.get(node_id), issuing):
                 return
@@ -61,7 +61,7 @@ class RotationStatus:
             body = {"version": 1, "nodes": {node: list(each) for node, each in known.items()}}
             write_document(self.path, body)
 
-    def forget(self) -> None:
+    def clear(self) -> None:
         """Delete all node reports."""
         with disk_errors("remove", self.path):
             remove_durably(self.path)

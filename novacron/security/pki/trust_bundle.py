@@ -15,7 +15,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from novacron.documents import canonical, to_text
+from novacron.documents import canonical_json, format_time
 from novacron.record import Record
 from novacron.security.errors import CertificateError, TrustBundleError
 
@@ -31,12 +31,12 @@ SETTLED: Final = "settled"
 """Only one CA is trusted."""
 STAGES: Final = (BEGUN, ISSUING, SETTLED)
 
-MOST_BYTES: Final = 64 * 1024
+MAX_BUNDLE_BYTES: Final = 64 * 1024
 """A bundle with two roots and a handover is about 4 KiB."""
-MOST_FORMER: Final = 32
+MAX_FORMER_CAS: Final = 32
 _BEGIN: Final = b"-----BEGIN NOVACRON ROOTS-----\n"
 _END: Final = b"-----END NOVACRON ROOTS-----\n"
-_MEANING: Final = b"novacron: the authorities that a cluster trusts\0"
+_SIGNATURE_CONTEXT: Final = b"novacron: the authorities that a cluster trusts\0"
 """Domain separation prefix for the signed bytes."""
 
 
@@ -57,7 +57,7 @@ class TrustBundle(Record):
     signatures: Mapping[str, str] = {}
     """Base64 ECDSA-SHA256 signatures, by the signer's key hash."""
 
-    def forgotten(self) -> frozenset[str]:
+    def retired_cas(self) -> frozenset[str]:
         """Return the key hashes of retired CAs in ledger form, where the first CA may be ""."""
         return frozenset((*self.former, *([""] if self.cluster in self.former else [])))
 
@@ -68,7 +68,7 @@ class TrustBundle(Record):
     def signed_text(self) -> bytes:
         body = self._asdict()
         del body["signatures"]
-        return _MEANING + canonical(body)
+        return _SIGNATURE_CONTEXT + canonical_json(body)
 
     def signed(self, keys: Mapping[str, EllipticCurvePrivateKey]) -> TrustBundle:
         """Return a copy of the bundle signed by each of *keys*."""
@@ -80,7 +80,7 @@ class TrustBundle(Record):
 
     def block(self) -> bytes:
         """Encode the bundle as the PEM block that peers exchange."""
-        return _BEGIN + base64.encodebytes(canonical(self._asdict())) + _END
+        return _BEGIN + base64.encodebytes(canonical_json(self._asdict())) + _END
 
     def pem(self) -> bytes:
         """Return the content of ``pki/ca.pem``: the CA certificates and the bundle."""
@@ -97,14 +97,14 @@ def read(data: bytes, where: str = "the trust bundle") -> TrustBundle | None:
         return None
     text, end, _ = data.partition(_BEGIN)[2].partition(_END)
     if not end:
-        raise _refused(where, "the bundle is truncated")
+        raise _bundle_error(where, "the bundle is truncated")
     try:
         body = json.loads(base64.b64decode(text.replace(b"\n", b""), validate=True))
         return _from_document(body)
     except (ValueError, TypeError, KeyError, RecursionError):
         # Raise outside the handler: the decoder's exception holds the whole bundle.
         pass
-    raise _refused(where, "the bundle is corrupt")
+    raise _bundle_error(where, "the bundle is corrupt")
 
 
 def _from_document(body: Any) -> TrustBundle:
@@ -125,7 +125,7 @@ def _from_document(body: Any) -> TrustBundle:
         or not all(type(text) is str for text in (*texts, *found.signatures.values()))
         or not all(type(number) in (int, float) for number in numbers)
         or len(found.roots) != (1 if found.stage == SETTLED else 2)
-        or len(found.former) > MOST_FORMER
+        or len(found.former) > MAX_FORMER_CAS
         or len(found.signatures) > 4
     ):
         raise ValueError
@@ -139,34 +139,34 @@ def check(data: bytes, trusted: Sequence[x509.Certificate], now: float) -> Trust
       TrustBundleError: It is corrupt, lacks a signature, or lists a certificate that is not a CA.
     """
     where = "the received trust bundle"
-    if len(data) > MOST_BYTES:
-        raise _refused(where, "the bundle is too large")
+    if len(data) > MAX_BUNDLE_BYTES:
+        raise _bundle_error(where, "the bundle is too large")
     found = read(data, where)
     if found is None:
-        raise _refused(where, "the data contains no bundle")
+        raise _bundle_error(where, "the data contains no bundle")
     from novacron.security.pki.inspection import key_hash
 
     for root in trusted:
         hash = key_hash(root.public_key())
-        if not _signed_by(found, hash, root):
-            raise _refused(
+        if not _is_signed_by(found, hash, root):
+            raise _bundle_error(
                 where, f"the signature of the trusted CA {hash[:16]}… is missing or invalid"
             )
-    _check_listed(found, now, lambda why: _refused(where, why))
+    _check_roots(found, now, lambda why: _bundle_error(where, why))
     return found
 
 
-def _signed_by(found: TrustBundle, hash: str, root: x509.Certificate) -> bool:
-    from novacron.security.pki.inspection import has_signed
+def _is_signed_by(found: TrustBundle, hash: str, root: x509.Certificate) -> bool:
+    from novacron.security.pki.inspection import is_valid_signature
 
     try:
         signature = base64.b64decode(found.signatures[hash], validate=True)
-        return has_signed(root, found.signed_text(), signature)
+        return is_valid_signature(root, found.signed_text(), signature)
     except (KeyError, ValueError):
         return False
 
 
-def _check_listed(
+def _check_roots(
     found: TrustBundle, now: float, refused: Callable[[str], TrustBundleError]
 ) -> None:
     from novacron.security.pki import inspection
@@ -179,19 +179,19 @@ def _check_listed(
     roots = listed[: len(found.roots)]
     for each in listed:
         # Extra certificates in one entry would be trusted by TLS but never counted.
-        if len(each) != 1 or not inspection.is_authority(each[0]):
+        if len(each) != 1 or not inspection.is_ca(each[0]):
             raise refused("a bundle entry is not a single CA certificate")
     names = {inspection.key_hash(root.public_key()) for (root,) in roots}
     if len(names) != len(roots):
         raise refused("the bundle lists a CA twice")
     for (root,) in roots:
-        if not inspection.issued_by(root, [root], (), now):
+        if not inspection.chains_to_root(root, [root], (), now):
             raise refused(
-                f"a CA certificate in the bundle is not self-signed, or is not valid at the host time {to_text(now)}"
+                f"a CA certificate in the bundle is not self-signed, or is not valid at the host time {format_time(now)}"
             )
 
 
-def _refused(where: str, why: str) -> TrustBundleError:
+def _bundle_error(where: str, why: str) -> TrustBundleError:
     return TrustBundleError(
         f"refusing {where}",
         why=why,

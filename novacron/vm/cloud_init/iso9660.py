@@ -8,17 +8,17 @@ from __future__ import annotations
 import struct
 from collections.abc import Mapping
 
-SECTOR = 2048
+SECTOR_BYTES = 2048
 PRIMARY, JOLIET, END = 16, 17, 18
 """Sectors of the volume descriptors. Four path tables and two directories follow."""
 FIRST_TABLE, PRIMARY_DIRECTORY, JOLIET_DIRECTORY, FIRST_FILE = 19, 23, 24, 25
-PADDING = 150
+PADDING_SECTORS = 150
 """Guests probing for labels read past the files, and some (busybox) reject a shorter disk."""
 NO_DATE = b"0" * 16 + b"\0"
 EPOCH = bytes((70, 1, 1, 0, 0, 0, 0))
 
 
-def iso_image(volume: str, files: Mapping[str, bytes]) -> bytes:
+def build_iso(volume: str, files: Mapping[str, bytes]) -> bytes:
     """Build an ISO image labelled *volume*. File names are up to 30 ASCII characters.
 
     Raises ValueError: the directory does not fit into one sector.
@@ -27,93 +27,93 @@ def iso_image(volume: str, files: Mapping[str, bytes]) -> bytes:
     sector = FIRST_FILE
     for name, data in files.items():
         places[name] = sector, len(data)
-        sector += -(-len(data) // SECTOR)
-    sector += PADDING
-    image = bytearray(sector * SECTOR)
+        sector += -(-len(data) // SECTOR_BYTES)
+    sector += PADDING_SECTORS
+    image = bytearray(sector * SECTOR_BYTES)
 
     def put(at: int, data: bytes) -> None:
-        image[at * SECTOR : at * SECTOR + len(data)] = data
+        image[at * SECTOR_BYTES : at * SECTOR_BYTES + len(data)] = data
 
-    put(PRIMARY, _descriptor(volume, sector, joliet=False))
-    put(JOLIET, _descriptor(volume, sector, joliet=True))
+    put(PRIMARY, _volume_descriptor(volume, sector, joliet=False))
+    put(JOLIET, _volume_descriptor(volume, sector, joliet=True))
     put(END, b"\xffCD001\x01")
     for index, directory in enumerate((PRIMARY_DIRECTORY, JOLIET_DIRECTORY)):
         put(FIRST_TABLE + 2 * index, struct.pack("<BBIHBB", 1, 0, directory, 1, 0, 0))
         put(FIRST_TABLE + 2 * index + 1, struct.pack(">BBIHBB", 1, 0, directory, 1, 0, 0))
-        put(directory, _directory(directory, places, joliet=index == 1))
+        put(directory, _directory_sector(directory, places, joliet=index == 1))
     for name, (at, _) in places.items():
         put(at, files[name])
     return bytes(image)
 
 
-def _both(value: int) -> bytes:
+def _both_endian_u32(value: int) -> bytes:
     """Encode *value* in both byte orders, as ISO 9660 requires."""
     return struct.pack("<I", value) + struct.pack(">I", value)
 
 
-def _both_short(value: int) -> bytes:
+def _both_endian_u16(value: int) -> bytes:
     return struct.pack("<H", value) + struct.pack(">H", value)
 
 
-def _text(value: str, length: int, joliet: bool) -> bytes:
+def _padded_text(value: str, length: int, joliet: bool) -> bytes:
     if joliet:
         return value.ljust(length // 2).encode("utf-16-be").ljust(length, b"\0")
     return value.ljust(length).encode("ascii")
 
 
-def _descriptor(volume: str, sectors: int, *, joliet: bool) -> bytes:
+def _volume_descriptor(volume: str, sectors: int, *, joliet: bool) -> bytes:
     directory = JOLIET_DIRECTORY if joliet else PRIMARY_DIRECTORY
     tables = FIRST_TABLE + (2 if joliet else 0)
     return b"".join(
         (
             b"\x02" if joliet else b"\x01",
             b"CD001\x01\0",
-            _text("", 32, joliet),  # system
-            _text(volume, 32, joliet),
+            _padded_text("", 32, joliet),  # system
+            _padded_text(volume, 32, joliet),
             bytes(8),
-            _both(sectors),
+            _both_endian_u32(sectors),
             (b"%/E" if joliet else b"").ljust(32, b"\0"),  # Joliet, level 3
-            _both_short(1),  # volumes of the set
-            _both_short(1),  # volume sequence number
-            _both_short(SECTOR),
-            _both(10),  # bytes of a path table
+            _both_endian_u16(1),  # volumes of the set
+            _both_endian_u16(1),  # volume sequence number
+            _both_endian_u16(SECTOR_BYTES),
+            _both_endian_u32(10),  # bytes of a path table
             struct.pack("<II", tables, 0),
             struct.pack(">II", tables + 1, 0),
-            _record(b"\0", directory, SECTOR, directory=True),
-            _text("", 128 * 4, joliet),  # set, publisher, preparer, application
-            _text("", 37 * 3, joliet),  # copyright, abstract, bibliography
+            _directory_record(b"\0", directory, SECTOR_BYTES, directory=True),
+            _padded_text("", 128 * 4, joliet),  # set, publisher, preparer, application
+            _padded_text("", 37 * 3, joliet),  # copyright, abstract, bibliography
             NO_DATE * 4,
             b"\x01",
         )
     )
 
 
-def _directory(at: int, places: Mapping[str, tuple[int, int]], *, joliet: bool) -> bytes:
+def _directory_sector(at: int, places: Mapping[str, tuple[int, int]], *, joliet: bool) -> bytes:
     records = [
-        _record(b"\0", at, SECTOR, directory=True),
-        _record(b"\1", at, SECTOR, directory=True),
+        _directory_record(b"\0", at, SECTOR_BYTES, directory=True),
+        _directory_record(b"\1", at, SECTOR_BYTES, directory=True),
     ]
     for name in sorted(places):
         # Linux shows the plain ISO name in lower case and without its suffix, so it finds the files
         # even without Joliet support.
         identifier = name.encode("utf-16-be") if joliet else f"{name.upper()}.;1".encode("ascii")
-        records.append(_record(identifier, *places[name]))
+        records.append(_directory_record(identifier, *places[name]))
     data = b"".join(records)
-    if len(data) > SECTOR:
+    if len(data) > SECTOR_BYTES:
         raise ValueError("too many files for one ISO directory sector")
     return data
 
 
-def _record(identifier: bytes, at: int, size: int, *, directory: bool = False) -> bytes:
+def _directory_record(identifier: bytes, at: int, size: int, *, directory: bool = False) -> bytes:
     body = b"".join(
         (
             b"\0",
-            _both(at),
-            _both(size),
+            _both_endian_u32(at),
+            _both_endian_u32(size),
             EPOCH,
             b"\x02" if directory else b"\0",
             b"\0\0",
-            _both_short(1),
+            _both_endian_u16(1),
             bytes((len(identifier),)),
             identifier,
         )

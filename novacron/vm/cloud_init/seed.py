@@ -20,7 +20,7 @@ import trio
 import yaml
 
 from novacron.units import MIB
-from novacron.vm.cloud_init.iso9660 import iso_image
+from novacron.vm.cloud_init.iso9660 import build_iso
 from novacron.vm.cloud_init.ssh_keys import read_ssh_key
 from novacron.vm.cloud_init.text_files import read_text
 from novacron.vm.errors import VmInvalidError
@@ -32,8 +32,8 @@ from novacron.vm.storage.volumes import directory_of
 __all__ = ["check_user_data", "read_ssh_key", "seed_files", "seed_image", "write_seed"]
 
 LABEL = "cidata"
-MOST_USER_DATA = MIB
-KINDS = {
+MAX_USER_DATA_BYTES = MIB
+CONTENT_TYPES = {
     "#cloud-config-archive": "text/cloud-config-archive",
     "#cloud-config-jsonp": "text/cloud-config-jsonp",
     "#cloud-config": "text/cloud-config",
@@ -46,7 +46,7 @@ KINDS = {
 }
 """Content type by first line. Of two overlapping prefixes, the longer comes first."""
 
-GUEST_AGENT = """\
+INSTALL_AGENT_SCRIPT = """\
 command -v qemu-ga >/dev/null || {
   if command -v apt-get; then apt-get -q update; DEBIAN_FRONTEND=noninteractive apt-get -qy install qemu-guest-agent
   elif command -v dnf; then dnf -qy install qemu-guest-agent
@@ -68,18 +68,18 @@ def check_user_data(data: bytes | str) -> str:
     Raises VmInvalidError: cloud-init would silently ignore the data, or it is too large.
     """
     if isinstance(data, bytes) and data[:2] == b"\x1f\x8b":
-        data = _unpacked(data)
+        data = _gunzip(data)
     text = read_text(data, "use the user data")
-    if len(text.encode()) > MOST_USER_DATA:
-        raise _refused("the data exceeds 1 MiB", "load the rest with #include URL")
+    if len(text.encode()) > MAX_USER_DATA_BYTES:
+        raise _user_data_error("the data exceeds 1 MiB", "load the rest with #include URL")
     if not text.strip():
         return ""
     # cloud-init only checks the first line, and people put comments above it.
     text = re.sub(r"\A(?:[ \t]*\n|# .*\n|---[ \t]*\n)+(?=#cloud-config)", "", text, flags=re.I)
     text = text.strip("\n") + "\n"
-    kind = _kind(text)
+    kind = _content_type(text)
     if kind == "text/cloud-config":
-        _check_config(text)
+        _check_cloud_config(text)
     return text
 
 
@@ -91,12 +91,14 @@ def seed_files(machine: Vm) -> dict[str, bytes]:
     """Return the content of the VM's cloud-init seed files, by name. Pure."""
     # JSON is valid YAML except for surrogate escapes, so non-ASCII text is not escaped.
     files = {
-        "meta-data": _json({"instance-id": instance_id(machine), "local-hostname": machine.name}),
-        "user-data": _user_data(machine),
+        "meta-data": _encode_json(
+            {"instance-id": instance_id(machine), "local-hostname": machine.name}
+        ),
+        "user-data": _merged_user_data(machine),
     }
     if len(machine.nics) > 1:
         # By default cloud-init only brings up the first NIC.
-        files["network-config"] = _json(
+        files["network-config"] = _encode_json(
             {
                 "version": 1,
                 "config": [
@@ -115,7 +117,7 @@ def seed_files(machine: Vm) -> dict[str, bytes]:
 
 def seed_image(machine: Vm) -> bytes:
     """Build the VM's cloud-init seed ISO. Raises VmInvalidError for invalid user data."""
-    return iso_image(LABEL, seed_files(machine))
+    return build_iso(LABEL, seed_files(machine))
 
 
 async def write_seed(pool: Pool, machine: Vm) -> tuple[str, int]:
@@ -130,27 +132,27 @@ async def write_seed(pool: Pool, machine: Vm) -> tuple[str, int]:
     return file, len(image)
 
 
-def _user_data(machine: Vm) -> bytes:
+def _merged_user_data(machine: Vm) -> bytes:
     ours: dict[str, Any] = {
         # On a conflict the operator's value wins; lists are concatenated.
         "merge_how": [
             {"name": "list", "settings": ["append"]},
             {"name": "dict", "settings": ["no_replace", "recurse_list"]},
         ],
-        "runcmd": [["sh", "-c", GUEST_AGENT]],
+        "runcmd": [["sh", "-c", INSTALL_AGENT_SCRIPT]],
     }
     if machine.ssh_keys:
         ours["ssh_authorized_keys"] = list(machine.ssh_keys)
-    config = b"#cloud-config\n" + _json(ours)
+    config = b"#cloud-config\n" + _encode_json(ours)
     theirs = check_user_data(machine.user_data)
     if not theirs:
         return config
-    kind = _kind(theirs)
+    kind = _content_type(theirs)
     boundary = f"==={hashlib.sha256(theirs.encode() + config).hexdigest()[:32]}==="
     parts = [
         # A multipart message is nested unchanged.
-        theirs.encode() if kind == "multipart" else _part(kind, "user-data", theirs.encode()),
-        _part("text/cloud-config", "novacron", config),
+        theirs.encode() if kind == "multipart" else _mime_part(kind, "user-data", theirs.encode()),
+        _mime_part("text/cloud-config", "novacron", config),
     ]
     head = f'Content-Type: multipart/mixed; boundary="{boundary}"\nMIME-Version: 1.0\n'
     between = f"\n--{boundary}\n".encode()
@@ -159,7 +161,7 @@ def _user_data(machine: Vm) -> bytes:
     )
 
 
-def _part(kind: str, name: str, content: bytes) -> bytes:
+def _mime_part(kind: str, name: str, content: bytes) -> bytes:
     head = (
         f'Content-Type: {kind}; charset="utf-8"\nMIME-Version: 1.0\n'
         f'Content-Transfer-Encoding: base64\nContent-Disposition: attachment; filename="{name}"\n\n'
@@ -167,42 +169,44 @@ def _part(kind: str, name: str, content: bytes) -> bytes:
     return head.encode() + base64.encodebytes(content)
 
 
-def _json(value: dict[str, Any]) -> bytes:
+def _encode_json(value: dict[str, Any]) -> bytes:
     return json.dumps(value, indent=1, ensure_ascii=False).encode() + b"\n"
 
 
-def _kind(text: str) -> str:
-    for start, kind in KINDS.items():
+def _content_type(text: str) -> str:
+    for start, kind in CONTENT_TYPES.items():
         if text[:40].lower().startswith(start):
             return kind
     if text[:4096].lower().startswith(("content-type:", "mime-version:")):
         if email.message_from_string(text).is_multipart():
             return "multipart"
-        raise _refused("the MIME message is not multipart", "pass the message body alone")
+        raise _user_data_error("the MIME message is not multipart", "pass the message body alone")
     first = text.split("\n", 1)[0][:40]
     remedy = "start the data with the line #cloud-config, or #!/bin/sh for a script"
-    raise _refused(f"cloud-init does not recognise the first line {first!r}", remedy)
+    raise _user_data_error(f"cloud-init does not recognise the first line {first!r}", remedy)
 
 
-def _check_config(text: str) -> None:
+def _check_cloud_config(text: str) -> None:
     try:
         found = yaml.load(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader))
     except yaml.YAMLError as exc:
         mark = getattr(exc, "problem_mark", None)
         where = f" in line {mark.line + 1}" if mark else ""
         why = getattr(exc, "problem", None) or "syntax error"
-        raise _refused(f"invalid YAML{where}: {why}", "correct the line") from None
+        raise _user_data_error(f"invalid YAML{where}: {why}", "correct the line") from None
     if not isinstance(found, dict):
-        raise _refused("the cloud-config is not a YAML mapping", "use keys like `packages: [vim]`")
+        raise _user_data_error(
+            "the cloud-config is not a YAML mapping", "use keys like `packages: [vim]`"
+        )
 
 
-def _unpacked(data: bytes) -> bytes:
+def _gunzip(data: bytes) -> bytes:
     try:
         with gzip.GzipFile(fileobj=io.BytesIO(data)) as file:
-            return file.read(2 * MOST_USER_DATA + 2)
+            return file.read(2 * MAX_USER_DATA_BYTES + 2)
     except (OSError, EOFError, zlib.error):
-        raise _refused("the gzip data is corrupt", "pass the uncompressed text") from None
+        raise _user_data_error("the gzip data is corrupt", "pass the uncompressed text") from None
 
 
-def _refused(why: str, remedy: str) -> VmInvalidError:
+def _user_data_error(why: str, remedy: str) -> VmInvalidError:
     return VmInvalidError("cannot use the user data", why=why, remedy=remedy)

@@ -10,12 +10,12 @@ import struct
 from novacron.vm.cloud_init.text_files import read_text
 from novacron.vm.errors import VmInvalidError
 
-LINE = re.compile(
+KEY_LINE = re.compile(
     r"(?P<options>(?:[^\s\"]|\"(?:\\.|[^\"\\])*\")+[ \t]+)?"
     r"(?P<kind>(?:sk-)?(?:ssh|ecdsa)-[a-z0-9-]+(?:@openssh\.com)?)[ \t]+(?P<key>[A-Za-z0-9+/=]+)"
     r"(?P<comment>.*)"
 )
-EXAMPLE = "pass the .pub file, such as ~/.ssh/id_ed25519.pub"
+PUBLIC_KEY_REMEDY = "pass the .pub file, such as ~/.ssh/id_ed25519.pub"
 
 
 def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
@@ -25,18 +25,18 @@ def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
     """
     text = read_text(text, "read the SSH key")
     if "PRIVATE KEY-----" in text or "PuTTY-User-Key-File" in text or "SSH PRIVATE KEY" in text:
-        raise _refused(
+        raise _key_error(
             "this is a PRIVATE key, which must never leave its owner's computer",
-            f"{EXAMPLE}; generate a new key pair if the private key may have been exposed",
+            f"{PUBLIC_KEY_REMEDY}; generate a new key pair if the private key may have been exposed",
         )
     text = re.sub(
         r"-{4} ?BEGIN SSH2 PUBLIC KEY ?-{4}\n(.*?)-{4} ?END SSH2 PUBLIC KEY ?-{4}",
-        lambda found: _exported(found[1]),
+        lambda found: _from_rfc4716(found[1]),
         text,
         flags=re.S,
     )
     if "BEGIN " in text and "PUBLIC KEY-----" in text:
-        raise _refused(
+        raise _key_error(
             "the public key is not in OpenSSH format",
             "convert it: ssh-keygen -i -m PKCS8 -f FILE",
         )
@@ -46,34 +46,34 @@ def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
         line = lines.pop(0)
         if not line or line.startswith("#"):
             continue
-        found = LINE.fullmatch(line)
+        found = KEY_LINE.fullmatch(line)
         if found is None:
-            raise _refused(f"a line is not a public key: {line[:20]}…", EXAMPLE)
+            raise _key_error(f"a line is not a public key: {line[:20]}…", PUBLIC_KEY_REMEDY)
         # A key copied from a terminal may be wrapped over several lines.
-        while not _is_whole(found) and not found["comment"] and lines and lines[0]:
-            longer = LINE.fullmatch(line + lines[0])
-            if longer is None or LINE.fullmatch(lines[0]):
+        while not _is_complete_key(found) and not found["comment"] and lines and lines[0]:
+            longer = KEY_LINE.fullmatch(line + lines[0])
+            if longer is None or KEY_LINE.fullmatch(lines[0]):
                 break
             line, found = line + lines.pop(0), longer
-        _check(found)
+        _check_key(found)
         if line not in keys:
             keys.append(line)
     if not keys:
-        raise _refused("no public key found", EXAMPLE)
+        raise _key_error("no public key found", PUBLIC_KEY_REMEDY)
     return tuple(keys)
 
 
-def _exported(body: str) -> str:
+def _from_rfc4716(body: str) -> str:
     """Convert an RFC 4716 public key, as PuTTY saves it, to an OpenSSH line."""
     body = re.sub(r"\\\n", "", body)
     comment = re.search(r'^Comment: *"?(.*?)"?$', body, re.M)
     data = re.sub(r"^[A-Za-z0-9-]+:.*$|\s", "", body, flags=re.M)
-    fields = _fields(data)
+    fields = _decode_key_fields(data)
     kind = fields[0].decode("ascii", "replace") if fields else "ssh-unknown"
     return f"{kind} {data}{' ' + comment[1] if comment else ''}\n"
 
 
-def _fields(key: str) -> list[bytes]:
+def _decode_key_fields(key: str) -> list[bytes]:
     """Split a base64 SSH key into its fields; return [] if it is invalid or truncated."""
     try:
         data = base64.b64decode(key, validate=True)
@@ -91,20 +91,20 @@ def _fields(key: str) -> list[bytes]:
     return fields if len(fields) > 1 else []
 
 
-def _is_whole(found: re.Match[str]) -> bool:
-    return bool(_fields(found["key"]))
+def _is_complete_key(found: re.Match[str]) -> bool:
+    return bool(_decode_key_fields(found["key"]))
 
 
-def _check(found: re.Match[str]) -> None:
+def _check_key(found: re.Match[str]) -> None:
     kind = found["kind"]
-    fields = _fields(found["key"])
+    fields = _decode_key_fields(found["key"])
     if not fields or fields[0] != kind.encode():
-        raise _refused(f"the {kind} key is corrupt or truncated", "copy the whole line again")
+        raise _key_error(f"the {kind} key is corrupt or truncated", "copy the whole line again")
     if "-cert-" in kind:
-        raise _refused("this is a certificate, not a public key", EXAMPLE)
+        raise _key_error("this is a certificate, not a public key", PUBLIC_KEY_REMEDY)
     if kind == "ssh-dss":
-        raise _refused("OpenSSH no longer accepts DSA keys", "run `ssh-keygen -t ed25519`")
+        raise _key_error("OpenSSH no longer accepts DSA keys", "run `ssh-keygen -t ed25519`")
 
 
-def _refused(why: str, remedy: str) -> VmInvalidError:
+def _key_error(why: str, remedy: str) -> VmInvalidError:
     return VmInvalidError("cannot read the SSH key", why=why, remedy=remedy)

@@ -12,7 +12,7 @@ from typing import Any
 from novacron.vm.devices import pci
 from novacron.vm.devices.drive import Drive
 from novacron.vm.spec import Disk, Image, Vm
-from novacron.vm.storage.images import image_file
+from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import Pools
 
 IDE_CHANNELS = range(2)
@@ -29,7 +29,7 @@ def with_iso(drive: Disk, iso: Image) -> Disk:
     return drive.model_copy(update=medium | {"format": "raw", "image": iso.id, "ejected": False})
 
 
-def emptied(drive: Disk, vm_pool: str) -> Disk:
+def without_iso(drive: Disk, vm_pool: str) -> Disk:
     """Return *drive* with its ISO ejected, and so independent of the ISO's pool."""
     return drive.model_copy(
         update={"pool": vm_pool, "file": "", "size_bytes": 0, "image": None, "ejected": True}

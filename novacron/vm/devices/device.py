@@ -95,7 +95,7 @@ class Device(ABC):
         """Create or replace the files derived from the spec alone, except in *skip_pools*."""
 
 
-def check_form(what: str, value: str, pattern: str) -> None:
+def check_pattern(what: str, value: str, pattern: str) -> None:
     """Raise VmInvalidError unless *value* matches; a comma would inject a QEMU option."""
     if not re.fullmatch(pattern, value):
         raise VmInvalidError(f"{value[:60]!r} is not a valid {what}", remedy=f"correct the {what}")

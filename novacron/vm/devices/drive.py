@@ -6,7 +6,7 @@ from abc import abstractmethod
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar
 
-from novacron.vm.devices.device import Device, LaunchContext, Sandbox, check_form
+from novacron.vm.devices.device import Device, LaunchContext, Sandbox, check_pattern
 from novacron.vm.qemu.command_line import Option, as_json, as_key_values
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage.drivers import driver_for
@@ -26,7 +26,7 @@ class Drive(Device):
         self.device_id = f"device-{disk.name}"
 
     def validate(self) -> None:
-        check_form("disk name", self.disk.name, r"[A-Za-z0-9][A-Za-z0-9-]{0,30}")
+        check_pattern("disk name", self.disk.name, r"[A-Za-z0-9][A-Za-z0-9-]{0,30}")
 
     def removal_blocker(self) -> str:
         """Return why the drive cannot be removed from the VM, or an empty string."""

@@ -9,7 +9,7 @@ import trio
 
 from novacron.vm.devices.device import Device, LaunchContext, StateFile, with_failover_options
 from novacron.vm.qemu.command_line import Option, as_json
-from novacron.vm.qemu.installation import firmware
+from novacron.vm.qemu.installation import find_uefi_files
 from novacron.vm.spec import Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
@@ -21,7 +21,7 @@ VARIABLES_NAME = "uefi-variables.fd"
 
 class Uefi(Device):
     def check_host(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:
-        firmware()
+        find_uefi_files()
 
     def machine_properties(self) -> Sequence[str]:
         return f"pflash0={CODE_NODE}", f"pflash1={VARIABLES_NODE}"
@@ -29,26 +29,28 @@ class Uefi(Device):
     def options(
         self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
     ) -> Sequence[Option]:
-        path = context.pools.get(vm.pool).place(_variables(vm).file)
-        code = _flash(CODE_NODE, firmware()[0], read_only=True)
-        variables = with_failover_options(vm, _flash(VARIABLES_NODE, str(path), read_only=False))
+        path = context.pools.get(vm.pool).path_of(_variables_file(vm).file)
+        code = _pflash_blockdev(CODE_NODE, find_uefi_files()[0], read_only=True)
+        variables = with_failover_options(
+            vm, _pflash_blockdev(VARIABLES_NODE, str(path), read_only=False)
+        )
         return [("blockdev", as_json(code)), ("blockdev", as_json(variables))]
 
     def state_files(self, vm: Vm) -> Sequence[StateFile]:
-        return [_variables(vm)]
+        return [_variables_file(vm)]
 
     async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
         if vm.pool not in skip_pools:
-            template = await trio.Path(firmware()[1]).read_bytes()
-            await driver_for(pools, vm.pool).write_file(_variables(vm).file, template)
+            template = await trio.Path(find_uefi_files()[1]).read_bytes()
+            await driver_for(pools, vm.pool).write_file(_variables_file(vm).file, template)
 
 
-def _variables(vm: Vm) -> StateFile:
+def _variables_file(vm: Vm) -> StateFile:
     file = f"{volumes.directory_of(vm.id)}/{VARIABLES_NAME}"
     return StateFile(VARIABLES_NAME, VARIABLES_NODE, vm.pool, file)
 
 
-def _flash(node: str, path: str, *, read_only: bool) -> dict[str, Any]:
+def _pflash_blockdev(node: str, path: str, *, read_only: bool) -> dict[str, Any]:
     return {
         "driver": "raw",
         "node-name": node,

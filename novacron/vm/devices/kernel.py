@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Sequence
 from novacron.vm.devices.device import Device, LaunchContext, Sandbox
 from novacron.vm.qemu.command_line import Option
 from novacron.vm.spec import Vm
-from novacron.vm.storage.images import image_file
+from novacron.vm.storage.images.store import image_file
 
 
 class DirectKernel(Device):
@@ -21,7 +21,7 @@ class DirectKernel(Device):
         options: list[Option] = []
         for option, id in self._images.items():
             image = context.images[id]
-            options.append((option, str(context.pools.get(image.pool).place(image_file(image)))))
+            options.append((option, str(context.pools.get(image.pool).path_of(image_file(image)))))
         append = self._append
         if context.accelerator == "tcg":
             # On a busy host emulated timer interrupts arrive late, and Linux's timer check at boot

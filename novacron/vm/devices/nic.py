@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from novacron.vm.devices import pci
-from novacron.vm.devices.device import Device, LaunchContext, check_form
+from novacron.vm.devices.device import Device, LaunchContext, check_pattern
 from novacron.vm.networks.bridges import Bridges, check_bridge
 from novacron.vm.qemu.command_line import Option
 from novacron.vm.spec import Nic, Vm
@@ -18,11 +18,11 @@ class VirtioNic(Device):
         self._bridge = (nic.bridge or "") if nic.kind == "bridge" else None
 
     def validate(self) -> None:
-        check_form("MAC address", self._nic.mac, r"([0-9A-Fa-f]{2}:){5}[0-9A-Fa-f]{2}")
+        check_pattern("MAC address", self._nic.mac, r"([0-9A-Fa-f]{2}:){5}[0-9A-Fa-f]{2}")
         if self._bridge is not None:
-            check_form("bridge name", self._bridge, r"[^\s/]{1,15}")
+            check_pattern("bridge name", self._bridge, r"[^\s/]{1,15}")
         for port in self._nic.publish:
-            check_form("host address", port.host_address, r"[0-9A-Fa-f.:]*")
+            check_pattern("host address", port.host_address, r"[0-9A-Fa-f.:]*")
         pci.check_slot(f"the NIC {self._nic.mac}", self._nic.slot, pci.NIC_SLOTS)
 
     def check_host(self, vm: Vm, allowed_bridges: tuple[str, ...]) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Collection, Container, Iterator, Mapping
 
 from novacron.vm.devices import pci
 from novacron.vm.devices.cdrom import Cdrom, with_iso
-from novacron.vm.devices.device import Device, LaunchContext, Sandbox, StateFile, check_form
+from novacron.vm.devices.device import Device, LaunchContext, Sandbox, StateFile, check_pattern
 from novacron.vm.devices.disk import VirtioDisk
 from novacron.vm.devices.display import VncDisplay
 from novacron.vm.devices.drive import Drive
@@ -79,8 +79,8 @@ def migration_blockers(hardware: Hardware, known_images: Container[str]) -> list
 
 def validate_devices(hardware: Hardware) -> None:
     """Raise VmInvalidError if no host could run *hardware*. Pure."""
-    check_form("machine type", hardware.machine_type, r"[A-Za-z0-9.-]*")
-    check_form("CPU model", hardware.cpu_model, r"[A-Za-z0-9.,+=_-]*")
+    check_pattern("machine type", hardware.machine_type, r"[A-Za-z0-9.-]*")
+    check_pattern("CPU model", hardware.cpu_model, r"[A-Za-z0-9.,+=_-]*")
     devices = list(devices_of(hardware))
     for device in devices:
         device.validate()
@@ -117,7 +117,7 @@ def sandbox(vm: Vm, context: LaunchContext) -> Sandbox:
     """Return the directories that the VM's QEMU may access, which exclude other VMs' disks."""
     parts = [device.sandbox(vm, context) for device in devices_of(vm)]
     # The VM's own directory holds its seed and state files, and disks that are added while it runs.
-    home = context.pools.get(vm.pool).machines / vm.id
+    home = context.pools.get(vm.pool).vms / vm.id
     return Sandbox(
         read_only=tuple(sorted({path for part in parts for path in part.read_only})),
         read_write=tuple(sorted({home, *(path for part in parts for path in part.read_write)})),

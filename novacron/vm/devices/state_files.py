@@ -50,12 +50,14 @@ async def restore(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
             await write(pools, current, await read(pools, copy))
 
 
-async def move_back(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
+async def restore_by_rename(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> None:
     """Restore the VM's state files by renaming the copies. Needs no space; idempotent."""
     pool = pools.get(vm.pool)
     await pools.check(pool)
     for current, copy in zip(state_files(vm), as_saved(vm, copies), strict=True):
-        await trio.to_thread.run_sync(_rename, pool.place(copy.file), pool.place(current.file))
+        await trio.to_thread.run_sync(
+            _rename_if_exists, pool.path_of(copy.file), pool.path_of(current.file)
+        )
 
 
 async def read_all(pools: Pools, vm: Vm, copies: Mapping[str, str]) -> dict[str, bytes]:
@@ -71,7 +73,7 @@ async def write_all(pools: Pools, vm: Vm, contents: Mapping[str, bytes]) -> None
 
 async def read(pools: Pools, file: StateFile) -> bytes:
     """Return the content of a state file. Raises VmNotFoundError, VmError."""
-    path = pools.get(file.pool).place(file.file)
+    path = pools.get(file.pool).path_of(file.file)
     try:
         return await trio.to_thread.run_sync(_read_stable, path)
     except OSError as exc:
@@ -98,7 +100,7 @@ def _read_stable(path: Path) -> bytes:
     raise OSError(errno.EBUSY, "the guest keeps modifying the file")
 
 
-def _rename(source: Path, target: Path) -> None:
+def _rename_if_exists(source: Path, target: Path) -> None:
     with contextlib.suppress(FileNotFoundError):
         os.replace(source, target)
         fsync_directory(target.parent)

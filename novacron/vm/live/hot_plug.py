@@ -6,17 +6,17 @@ import contextlib
 
 import trio
 
-from novacron.vm.devices.cdrom import emptied
+from novacron.vm.devices.cdrom import without_iso
 from novacron.vm.devices.registry import cdroms, drive_of
 from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.live.live_layers import LOOK, SLOW
+from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import block_nodes
 
-RELEASE = 30.0
+UNPLUG_TIMEOUT_SECONDS = 30.0
 """Linux releases a disk in about 1 s, but a booting guest misses the request."""
 
 
@@ -27,11 +27,13 @@ async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None
             f"{vm.name} has a CD-ROM drive named {disk.name} until it is restarted",
             remedy="choose another name",
         )
-    if not await _has(guest, disk):
-        await _forget(guest, disk)
-        await guest.execute("blockdev-add", hypervisor.blockdev(vm, disk), within=SLOW)
+    if not await _is_attached(guest, disk):
+        await _delete_blockdev(guest, disk)
+        await guest.execute(
+            "blockdev-add", hypervisor.blockdev(vm, disk), within=IO_TIMEOUT_SECONDS
+        )
         await guest.execute("device_add", drive_of(disk).frontend())
-        await guest.learn_disks()
+        await guest.refresh_disks()
     await hypervisor.record_drive(vm, disk.id, disk)
 
 
@@ -41,23 +43,23 @@ async def unplug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> No
     if any(one.name == disk.name for one in drives):
         await _eject(hypervisor, guest, vm, [one for one in drives if one.id == disk.id])
         return
-    with trio.move_on_after(RELEASE) as waiting:
-        while await _has(guest, disk):
+    with trio.move_on_after(UNPLUG_TIMEOUT_SECONDS) as waiting:
+        while await _is_attached(guest, disk):
             # Repeated because a booting guest misses the request; fails while one is pending.
             with contextlib.suppress(QmpError):
                 await guest.execute("device_del", {"id": drive_of(disk).device_id})
-            for _ in range(round(1 / LOOK)):
-                if not await _has(guest, disk):
+            for _ in range(round(1 / POLL_SECONDS)):
+                if not await _is_attached(guest, disk):
                     break
-                await trio.sleep(LOOK)
+                await trio.sleep(POLL_SECONDS)
     if waiting.cancelled_caught:
         raise VmConflictError(
             f"{guest.name} did not release disk {disk.name}",
-            why=f"timed out after {RELEASE:g} s: the guest is paused, still booting, or needs the disk",
+            why=f"timed out after {UNPLUG_TIMEOUT_SECONDS:g} s: the guest is paused, still booting, or needs the disk",
             remedy=f"unmount the disk in the guest and try again, or stop {guest.name} first",
         )
-    await _forget(guest, disk)
-    await guest.learn_disks()
+    await _delete_blockdev(guest, disk)
+    await guest.refresh_disks()
     await hypervisor.record_drive(vm, disk.id, None)
 
 
@@ -70,27 +72,27 @@ async def _eject(hypervisor: Hypervisor, guest: Guest, vm: Vm, drives: list[Disk
     for drive in drives:
         # Forced: an installer locks the tray.
         await guest.execute("eject", {"id": drive_of(drive).device_id, "force": True})
-        await _forget(guest, drive)
-        await hypervisor.record_drive(vm, drive.id, emptied(drive, vm.pool))
+        await _delete_blockdev(guest, drive)
+        await hypervisor.record_drive(vm, drive.id, without_iso(drive, vm.pool))
 
 
-async def _has(guest: Guest, disk: Disk) -> bool:
+async def _is_attached(guest: Guest, disk: Disk) -> bool:
     found = await guest.execute("qom-list", {"path": "/machine/peripheral"})
     return any(entry["name"] == drive_of(disk).device_id for entry in found)
 
 
-async def _forget(guest: Guest, disk: Disk) -> None:
+async def _delete_blockdev(guest: Guest, disk: Disk) -> None:
     """Delete the disk's block node, so that QEMU closes its file."""
     node = drive_of(disk).node_name
-    give_up = trio.current_time() + RELEASE
+    deadline = trio.current_time() + UNPLUG_TIMEOUT_SECONDS
     while True:
         if node not in await block_nodes.node_names(guest):
             await block_nodes.close_unused_files(guest)
             return
         try:
-            await guest.execute("blockdev-del", {"node-name": node}, within=SLOW)
+            await guest.execute("blockdev-del", {"node-name": node}, within=IO_TIMEOUT_SECONDS)
         except QmpError:
             # An unplugged device may still hold the node briefly.
-            if trio.current_time() > give_up:
+            if trio.current_time() > deadline:
                 raise
-            await trio.sleep(LOOK)
+            await trio.sleep(POLL_SECONDS)

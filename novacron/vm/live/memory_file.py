@@ -54,7 +54,7 @@ async def copying(guest: Guest, name: str, copier: Copier, file: BinaryIO) -> As
     copy = Copy()
     ours, qemus = socket.socketpair()
 
-    def hang_up() -> None:
+    def disconnect() -> None:
         with contextlib.suppress(OSError):
             ours.shutdown(socket.SHUT_RDWR)
 
@@ -80,6 +80,6 @@ async def copying(guest: Guest, name: str, copier: Copier, file: BinaryIO) -> As
             except Exception as exc:  # raised below, so that callers see no exception group
                 failure = exc
             finally:
-                hang_up()
+                disconnect()
     if failure is not None:
         raise failure

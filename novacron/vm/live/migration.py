@@ -12,35 +12,35 @@ from collections.abc import Callable
 import trio
 
 from novacron.component import JsonObject
-from novacron.dwcp.guest_memory import PageCounts, Passage
+from novacron.dwcp.guest_memory import MemoryTransfer, PageCounts
 from novacron.record import Record
 from novacron.vm.errors import VmError
-from novacron.vm.live.live_layers import LOOK, SLOW
+from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS
 from novacron.vm.qemu.guest import Guest
 
-NAME = "moving"
+FD_NAME = "moving"
 CAPABILITIES = ("return-path", "pause-before-switchover", "events", "auto-converge")
-UNLIMITED = 2**40
+UNLIMITED_BYTES_PER_SECOND = 2**40
 """QEMU's default, 128 MiB/s, assumes a shared network, and also counts pages that we skip."""
-FIRST_LOOK = 0.2
+FIRST_POLL_SECONDS = 0.2
 """For the first round, whose end QEMU signals with an event."""
-QUICK_LOOK = 0.005
+FAST_POLL_SECONDS = 0.005
 """For when the VM may already be paused."""
-FIRST_DOWNTIME = 0.25
+INITIAL_DOWNTIME_RATIO = 0.25
 """Most guests need less downtime than the operator allows."""
-GROWTH = 1.5
-STALLED = 0.9
+DOWNTIME_GROWTH_FACTOR = 1.5
+STALL_RATIO = 0.9
 """A round that leaves more than this fraction of the best round's remainder made no progress."""
-MOST_SLOWED = 99
-PATIENCE = 3
+MAX_THROTTLE_PERCENT = 99
+MAX_FULL_THROTTLE_ROUNDS = 3
 """Rounds without progress at maximum vCPU throttling before the migration is aborted."""
-LONGEST = 30
+MAX_THROTTLED_ROUNDS = 30
 """Likewise, if QEMU never reaches maximum throttling."""
 STALL_SECONDS = 120.0
 """QEMU's monitor blocks while its socket is full, which on a slow link happens every few MiB."""
 
 
-class Terms(Record):
+class MigrationLimits(Record):
     """The limits of a live migration."""
 
     downtime: float
@@ -49,7 +49,7 @@ class Terms(Record):
     """Bytes per second; 0 means unlimited."""
 
 
-class Rounds(Record):
+class RamProgress(Record):
     """The progress of a migration's RAM transfer."""
 
     number: int
@@ -92,47 +92,51 @@ class Convergence:
     """
 
     def __init__(self, downtime: float) -> None:
-        self._most = downtime
-        self.downtime = downtime * FIRST_DOWNTIME
+        self._max_downtime = downtime
+        self.downtime = downtime * INITIAL_DOWNTIME_RATIO
         """The downtime limit to set in QEMU, in seconds."""
-        self.slowed = False
+        self.throttled = False
         self._round = 0
-        self._fastest = 0.0
-        self._least: int | None = None
-        self._in_vain = 0
-        self._slowing = 0
+        self._peak_rate = 0.0
+        self._min_remaining: int | None = None
+        self._full_throttle_rounds = 0
+        self._throttled_rounds = 0
 
-    def look(self, rounds: Rounds) -> str:
+    def decide(self, rounds: RamProgress) -> str:
         """Return the action for a new pre-copy round: ``downtime``, ``slow``, ``give up`` or none."""
         if rounds.number <= self._round:
             return ""
         self._round = rounds.number
-        self._fastest = max(self._fastest, rounds.bytes_per_second)
+        self._peak_rate = max(self._peak_rate, rounds.bytes_per_second)
         remaining = rounds.remaining_bytes
-        if rounds.number < 3 or self._least is None or remaining < self._least * STALLED:
+        if (
+            rounds.number < 3
+            or self._min_remaining is None
+            or remaining < self._min_remaining * STALL_RATIO
+        ):
             # The first round sends all RAM, so only later remainders are comparable.
-            self._least = remaining if rounds.number > 1 else None
-            self._in_vain = self._slowing = 0
+            self._min_remaining = remaining if rounds.number > 1 else None
+            self._full_throttle_rounds = self._throttled_rounds = 0
             return ""
-        self._least = min(self._least, remaining)
-        if self.downtime < self._most:
-            self.downtime = min(self._most, self.downtime * GROWTH)
+        self._min_remaining = min(self._min_remaining, remaining)
+        if self.downtime < self._max_downtime:
+            self.downtime = min(self._max_downtime, self.downtime * DOWNTIME_GROWTH_FACTOR)
             return "downtime"
-        if not self.slowed:
-            self.slowed = True
+        if not self.throttled:
+            self.throttled = True
             return "slow"
-        self._slowing += 1
-        if rounds.slowed_percent >= MOST_SLOWED:
-            self._in_vain += 1
-        if self._slowing >= LONGEST:
+        self._throttled_rounds += 1
+        if rounds.slowed_percent >= MAX_THROTTLE_PERCENT:
+            self._full_throttle_rounds += 1
+        if self._throttled_rounds >= MAX_THROTTLED_ROUNDS:
             return "give up"
-        if self._in_vain < PATIENCE:
+        if self._full_throttle_rounds < MAX_FULL_THROTTLE_ROUNDS:
             return ""
-        if remaining > self._fastest * self._most:
+        if remaining > self._peak_rate * self._max_downtime:
             return "give up"
         # The remainder fits in the allowed downtime. QEMU underestimates the link from its last
         # rounds, which were too short to saturate it.
-        self._in_vain = 0
+        self._full_throttle_rounds = 0
         self.downtime = max(self.downtime, 2 * remaining / max(rounds.bytes_per_second, 1.0))
         return "downtime"
 
@@ -146,23 +150,23 @@ class Backlog:
     def __init__(self) -> None:
         self.first: int | None = None
         """The number of batches produced when the second round began."""
-        self.gone = False
+        self.drained = False
 
-    def look(self, round: int, counts: PageCounts) -> bool:
+    def update(self, round: int, counts: PageCounts) -> bool:
         """Return whether the first round has drained from the send queue."""
         if round > 1 and self.first is None:
             self.first = counts.made_batches
-        self.gone = self.first is not None and counts.written_batches >= self.first
-        return self.gone
+        self.drained = self.first is not None and counts.written_batches >= self.first
+        return self.drained
 
 
-async def prepare(guest: Guest, terms: Terms) -> None:
+async def prepare(guest: Guest, terms: MigrationLimits) -> None:
     """Set QEMU's migration capabilities and parameters before a migration starts."""
-    await _switch(guest, on=True)
+    await _set_capabilities(guest, on=True)
     await guest.execute(
         "migrate-set-parameters",
         {
-            "max-bandwidth": UNLIMITED,
+            "max-bandwidth": UNLIMITED_BYTES_PER_SECOND,
             # Until the first round has drained: see Backlog. With 0, QEMU would not even sync its
             # dirty bitmap.
             "downtime-limit": 1,
@@ -174,24 +178,27 @@ async def prepare(guest: Guest, terms: Terms) -> None:
     )
 
 
-async def forget(guest: Guest) -> None:
+async def reset_capabilities(guest: Guest) -> None:
     """Turn the migration capabilities off again: a later save to a file has no return path."""
-    await _switch(guest, on=False)
+    await _set_capabilities(guest, on=False)
 
 
-async def _switch(guest: Guest, *, on: bool) -> None:
+async def _set_capabilities(guest: Guest, *, on: bool) -> None:
     switched = [{"capability": name, "state": on} for name in CAPABILITIES]
     await guest.execute("migrate-set-capabilities", {"capabilities": switched})
 
 
 async def receive(guest: Guest, descriptor: int) -> None:
     """Make the destination QEMU read the incoming migration from *descriptor*."""
-    await guest.execute("getfd", {"fdname": NAME}, descriptor=descriptor)
-    await guest.execute("migrate-incoming", {"uri": f"fd:{NAME}"})
+    await guest.execute("getfd", {"fdname": FD_NAME}, descriptor=descriptor)
+    await guest.execute("migrate-incoming", {"uri": f"fd:{FD_NAME}"})
 
 
 async def send(
-    guest: Guest, passage: Passage, terms: Terms, progress: Callable[[Rounds], None]
+    guest: Guest,
+    passage: MemoryTransfer,
+    terms: MigrationLimits,
+    progress: Callable[[RamProgress], None],
 ) -> None:
     """Pre-copy the VM's RAM through *passage* until QEMU pauses for switchover.
 
@@ -199,20 +206,20 @@ async def send(
 
     Raises VmError: the destination disconnected, or RAM does not converge; the VM keeps running.
     """
-    await guest.execute("getfd", {"fdname": NAME}, descriptor=passage.fileno())
-    passage.given()
-    await guest.execute("migrate", {"uri": f"fd:{NAME}"})
+    await guest.execute("getfd", {"fdname": FD_NAME}, descriptor=passage.fileno())
+    passage.close_qemu_socket()
+    await guest.execute("migrate", {"uri": f"fd:{FD_NAME}"})
     policy = Convergence(terms.downtime)
     backlog = Backlog()
     counter = RoundCounter()
     while True:
-        news = guest.news
+        news = guest.next_event
         found = await guest.execute("query-migrate", within=STALL_SECONDS)
         if found["status"] == "pre-switchover":
             return
-        _check(guest, found)
+        _raise_if_failed(guest, found)
         if memory := found.get("ram"):
-            rounds = Rounds(
+            rounds = RamProgress(
                 counter.count(memory),
                 memory["remaining"],
                 memory["total"],
@@ -221,24 +228,30 @@ async def send(
                 found.get("cpu-throttle-percentage", 0),
             )
             progress(rounds)
-            if not backlog.gone:
-                if backlog.look(rounds.number, passage.counts()):
-                    await _allow(guest, policy.downtime)
-            elif change := policy.look(rounds):
-                await _change(guest, change, policy.downtime, memory, rounds)
+            if not backlog.drained:
+                if backlog.update(rounds.number, passage.counts()):
+                    await _set_downtime_limit(guest, policy.downtime)
+            elif change := policy.decide(rounds):
+                await _apply_decision(guest, change, policy.downtime, memory, rounds)
         # The VM may already be paused, so any delay adds to the downtime.
-        pause = FIRST_LOOK if backlog.first is None else LOOK if backlog.gone else QUICK_LOOK
+        pause = (
+            FIRST_POLL_SECONDS
+            if backlog.first is None
+            else POLL_SECONDS
+            if backlog.drained
+            else FAST_POLL_SECONDS
+        )
         with trio.move_on_after(pause):
             await news.wait()
 
 
-async def _allow(guest: Guest, downtime: float) -> None:
+async def _set_downtime_limit(guest: Guest, downtime: float) -> None:
     limit = max(1, round(downtime * 1000))
     await guest.execute("migrate-set-parameters", {"downtime-limit": limit}, within=STALL_SECONDS)
 
 
-async def _change(
-    guest: Guest, change: str, downtime: float, memory: JsonObject, rounds: Rounds
+async def _apply_decision(
+    guest: Guest, change: str, downtime: float, memory: JsonObject, rounds: RamProgress
 ) -> None:
     if change == "give up":
         written = memory["dirty-pages-rate"] * memory["page-size"]
@@ -248,10 +261,10 @@ async def _change(
             remedy="raise --max-downtime or --limit, or migrate when the VM is less busy",
         )
     if change == "downtime":
-        await _allow(guest, downtime)
+        await _set_downtime_limit(guest, downtime)
     else:
         throttle = {
-            "max-cpu-throttle": MOST_SLOWED,
+            "max-cpu-throttle": MAX_THROTTLE_PERCENT,
             # QEMU takes a step in every other round at most.
             "cpu-throttle-initial": 50,
             "cpu-throttle-increment": 25,
@@ -263,29 +276,29 @@ async def _change(
 async def finish(guest: Guest) -> None:
     """Send the paused VM's remaining state and wait until it has arrived. Raises VmError."""
     await guest.execute("migrate-continue", {"state": "pre-switchover"}, within=STALL_SECONDS)
-    await until_done(guest)
+    await wait_completed(guest)
 
 
-async def until_done(guest: Guest) -> None:
+async def wait_completed(guest: Guest) -> None:
     """Wait until QEMU, source or destination, reports the migration complete. Raises VmError."""
     while True:
-        news = guest.news
+        news = guest.next_event
         found = await guest.execute("query-migrate", within=STALL_SECONDS)
         if found.get("status") == "completed":
             return
-        _check(guest, found)
-        with trio.move_on_after(LOOK):
+        _raise_if_failed(guest, found)
+        with trio.move_on_after(POLL_SECONDS):
             await news.wait()
 
 
-async def announce(guest: Guest) -> None:
+async def announce_self(guest: Guest) -> None:
     """Announce the VM's MAC addresses, so that network switches learn its new location."""
     with contextlib.suppress(VmError):
         rounds = {"initial": 50, "max": 550, "rounds": 5, "step": 100}
-        await guest.execute("announce-self", rounds, within=SLOW)
+        await guest.execute("announce-self", rounds, within=IO_TIMEOUT_SECONDS)
 
 
-def _check(guest: Guest, found: dict[str, object]) -> None:
+def _raise_if_failed(guest: Guest, found: dict[str, object]) -> None:
     if found.get("status") in ("failed", "cancelled", "cancelling"):
         raise VmError(
             f"memory migration of {guest.name} failed",

@@ -17,15 +17,15 @@ from novacron.errors import NovaCronError
 from novacron.record import Record
 from novacron.unix_sockets import connect
 from novacron.vm.errors import VmError
-from novacron.vm.live.live_layers import LOOK, SLOW
+from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.storage import block_nodes, nbd
 
 SOCKET = "nbd"
 """In the destination VM's run directory."""
-JOB = "mirror-"
-PIECE = 1 << 20
+JOB_PREFIX = "mirror-"
+CHUNK_BYTES = 1 << 20
 
 
 class Mirror(Record):
@@ -52,11 +52,13 @@ async def export(guest: Guest, nodes: Mapping[str, str], images: Sequence[str] =
     await guest.execute("nbd-server-start", {"addr": address, "max-connections": 0})
     for name, node in nodes.items():
         one = {"type": "nbd", "id": f"export-{name}", "node-name": node, "name": name}
-        await guest.execute("block-export-add", {**one, "writable": True}, within=SLOW)
+        await guest.execute(
+            "block-export-add", {**one, "writable": True}, within=IO_TIMEOUT_SECONDS
+        )
     for number, node in enumerate(images):
         # No disk can have this name.
         one = {"type": "nbd", "id": f"image-{number}", "node-name": node, "name": f"image/{number}"}
-        await guest.execute("block-export-add", one, within=SLOW)
+        await guest.execute("block-export-add", one, within=IO_TIMEOUT_SECONDS)
 
 
 async def flush_exports(guest: Guest, names: Iterable[str]) -> None:
@@ -75,9 +77,9 @@ async def flush_exports(guest: Guest, names: Iterable[str]) -> None:
 async def close_exports(guest: Guest) -> None:
     """Stop QEMU's NBD server and wait until its exports are closed."""
     with contextlib.suppress(QmpError):
-        await guest.execute("nbd-server-stop", within=SLOW)
+        await guest.execute("nbd-server-stop", within=IO_TIMEOUT_SECONDS)
     while await guest.execute("query-block-exports"):  # noqa: ASYNC110 - no event for this
-        await trio.sleep(LOOK / 50)
+        await trio.sleep(POLL_SECONDS / 50)
 
 
 async def serve(guest: Guest, stream: trio.abc.HalfCloseableStream) -> None:
@@ -101,7 +103,7 @@ async def connections(guest: Guest, number: int) -> AsyncIterator[list[int]]:
 
 
 @contextlib.asynccontextmanager
-async def reaching(
+async def proxy_socket(
     directory: Path, dial: Callable[[], Awaitable[trio.abc.HalfCloseableStream]]
 ) -> AsyncIterator[str]:
     """Yield the name of a socket in *directory* that proxies NBD to the destination via *dial*."""
@@ -116,14 +118,14 @@ async def reaching(
     os.chmod(directory / name, 0o666)
     listener.listen(64)
 
-    async def pass_on(connection: trio.SocketStream) -> None:
+    async def forward(connection: trio.SocketStream) -> None:
         # QEMU reports the closed connection, which fails the migration with a reason.
         with contextlib.suppress(NovaCronError, trio.BrokenResourceError, trio.ClosedResourceError):
             async with connection, await dial() as far:
                 await relay(connection, far)
 
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(trio.serve_listeners, pass_on, [trio.SocketListener(listener)])
+        nursery.start_soon(trio.serve_listeners, forward, [trio.SocketListener(listener)])
         try:
             yield name
         finally:
@@ -131,41 +133,41 @@ async def reaching(
             (directory / name).unlink(missing_ok=True)
 
 
-async def begin(guest: Guest, mirrors: Sequence[Mirror], socket: str) -> None:
+async def start_mirrors(guest: Guest, mirrors: Sequence[Mirror], socket: str) -> None:
     """Start block jobs that copy the disks and then mirror every guest write."""
     for mirror in mirrors:
         await guest.execute(
             "blockdev-add",
             {
                 "driver": "nbd",
-                "node-name": f"{JOB}{mirror.name}",
+                "node-name": f"{JOB_PREFIX}{mirror.name}",
                 "server": {"type": "unix", "path": socket},
                 "export": mirror.name,
                 "discard": "unmap",
             },
-            within=SLOW,
+            within=IO_TIMEOUT_SECONDS,
         )
         await guest.execute(
             "blockdev-mirror",
             {
-                "job-id": f"{JOB}{mirror.name}",
+                "job-id": f"{JOB_PREFIX}{mirror.name}",
                 "device": mirror.node,
-                "target": f"{JOB}{mirror.name}",
+                "target": f"{JOB_PREFIX}{mirror.name}",
                 "sync": "top" if mirror.changes_only else "full",
                 "copy-mode": "write-blocking",
                 "auto-dismiss": False,
             },
-            within=SLOW,
+            within=IO_TIMEOUT_SECONDS,
         )
 
 
-async def until_equal(
+async def wait_ready(
     guest: Guest, mirrors: Sequence[Mirror], progress: Callable[[int, int], None]
 ) -> None:
     """Wait until all disk mirrors are in sync. Raises VmError if one fails."""
     while mirrors:
-        news = guest.news
-        jobs = await _jobs(guest)
+        news = guest.next_event
+        jobs = await _mirror_jobs(guest)
         for job in jobs:
             if "error" in job or job["status"] in ("concluded", "aborting"):
                 raise VmError(
@@ -178,14 +180,14 @@ async def until_equal(
         )
         if all(job["status"] == "ready" for job in jobs):
             return
-        with trio.move_on_after(LOOK):
+        with trio.move_on_after(POLL_SECONDS):
             await news.wait()
 
 
-async def end(guest: Guest) -> None:
+async def complete_mirrors(guest: Guest) -> None:
     """End the mirror jobs. The copies are complete if they were in sync and the VM is paused."""
-    news = guest.news
-    while jobs := await _jobs(guest):
+    news = guest.next_event
+    while jobs := await _mirror_jobs(guest):
         for job in jobs:
             id = str(job["id"])
             if job["status"] == "concluded":
@@ -195,15 +197,15 @@ async def end(guest: Guest) -> None:
             elif job["status"] in ("running", "ready", "paused", "standby"):
                 with contextlib.suppress(QmpError):
                     await guest.execute("block-job-cancel", {"device": id})
-        with trio.move_on_after(LOOK / 10):
+        with trio.move_on_after(POLL_SECONDS / 10):
             await news.wait()
-        news = guest.news
-    await _close(guest)
+        news = guest.next_event
+    await _delete_targets(guest)
 
 
-async def abandon(guest: Guest) -> None:
+async def cancel_mirrors(guest: Guest) -> None:
     """Abort the mirror jobs, whatever their progress. Idempotent."""
-    while jobs := await _jobs(guest):
+    while jobs := await _mirror_jobs(guest):
         for job in jobs:
             with contextlib.suppress(QmpError):
                 if job["status"] == "concluded":
@@ -211,18 +213,18 @@ async def abandon(guest: Guest) -> None:
                 else:
                     cancel = {"device": job["id"], "force": True}
                     await guest.execute("block-job-cancel", cancel)
-        await trio.sleep(LOOK)
-    await _close(guest)
+        await trio.sleep(POLL_SECONDS)
+    await _delete_targets(guest)
 
 
-async def _jobs(guest: Guest) -> list[dict[str, object]]:
-    return [job for job in await guest.execute("query-jobs") if job["id"].startswith(JOB)]
+async def _mirror_jobs(guest: Guest) -> list[dict[str, object]]:
+    return [job for job in await guest.execute("query-jobs") if job["id"].startswith(JOB_PREFIX)]
 
 
-async def _close(guest: Guest) -> None:
+async def _delete_targets(guest: Guest) -> None:
     for node in await block_nodes.node_names(guest):
-        if node.startswith(JOB):
-            await guest.execute("blockdev-del", {"node-name": node}, within=SLOW)
+        if node.startswith(JOB_PREFIX):
+            await guest.execute("blockdev-del", {"node-name": node}, within=IO_TIMEOUT_SECONDS)
 
 
 # --- Both ------------------------------------------------------------------------------------------
@@ -235,7 +237,7 @@ async def relay(one: trio.abc.HalfCloseableStream, other: trio.abc.HalfCloseable
         source: trio.abc.HalfCloseableStream, target: trio.abc.HalfCloseableStream
     ) -> None:
         with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
-            while data := await source.receive_some(PIECE):
+            while data := await source.receive_some(CHUNK_BYTES):
                 await target.send_all(data)
         nursery.cancel_scope.cancel()
 

@@ -22,7 +22,7 @@ from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmConflictError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import mirroring
-from novacron.vm.live.live_layers import LOOK, SLOW
+from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.qemu.qmp import QmpError
 from novacron.vm.spec import Disk, Vm
@@ -31,18 +31,18 @@ from novacron.vm.storage.directory import files
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
-PAST: Final = "past-"
+NODE_PREFIX: Final = "past-"
 """Also the prefix of jobs and exports."""
-SINCE: Final = "since-"
-CHANGED: Final = "changed"
+BITMAP_PREFIX: Final = "since-"
+CHANGED_BITMAP: Final = "changed"
 MAX_SNAPSHOTS_TO_LIST: Final = 20
-WHAT: Final = "take a point-in-time view of a disk"
+ACTION: Final = "take a point-in-time view of a disk"
 
 _bitmaps: WeakKeyDictionary[Guest, set[tuple[str, str]]] = WeakKeyDictionary()
 """The node and name of each dirty bitmap that a QEMU may have."""
 
 
-class View(Record):
+class DiskView(Record):
     """A point-in-time NBD export of one disk."""
 
     export: nbd.Export
@@ -51,7 +51,7 @@ class View(Record):
     """Whether the extents of *export* show changed blocks; otherwise they show allocation."""
 
 
-def written(machine: Vm) -> list[Disk]:
+def data_disks(machine: Vm) -> list[Disk]:
     """Return the VM's disks except ISOs and the cloud-init seed."""
     return writable_disks(machine)
 
@@ -59,14 +59,14 @@ def written(machine: Vm) -> list[Disk]:
 async def fingerprint(pools: Pools, machine: Vm) -> str:
     """Return a hash of a stopped VM's disk file metadata, which changes on any write."""
     found = []
-    for disk in written(machine):
-        status = await trio.Path(pools.get(disk.pool).place(disk.file)).stat()
+    for disk in data_disks(machine):
+        status = await trio.Path(pools.get(disk.pool).path_of(disk.file)).stat()
         found.append((disk.id, disk.file, status.st_ino, status.st_size, status.st_ctime_ns))
     return hashlib.sha256(repr(found).encode()).hexdigest()[:32]
 
 
 @contextlib.asynccontextmanager
-async def of_stopped(pools: Pools, machine: Vm) -> AsyncIterator[Sequence[View]]:
+async def open_stopped(pools: Pools, machine: Vm) -> AsyncIterator[Sequence[DiskView]]:
     """Open read-only views of a stopped VM's disks.
 
     Takes no lock, so the VM can start at any time: the data is valid only if :func:`fingerprint` is
@@ -74,28 +74,30 @@ async def of_stopped(pools: Pools, machine: Vm) -> AsyncIterator[Sequence[View]]
     """
     async with contextlib.AsyncExitStack() as stack:
         views = []
-        for disk in written(machine):
+        for disk in data_disks(machine):
             driver = driver_for(pools, disk.pool)
             await driver.prepare(disk.file)
             file = driver.blockdev(disk.file)["file"]
             name = "json:" + json.dumps({"force-share": True, "file": file})
-            export = await stack.enter_async_context(nbd.opened(name, "--read-only", what=WHAT))
-            views.append(View(export, disk.size_bytes, tracked=False))
+            export = await stack.enter_async_context(
+                nbd.open_qcow2(name, "--read-only", what=ACTION)
+            )
+            views.append(DiskView(export, disk.size_bytes, tracked=False))
         yield views
 
 
 @contextlib.asynccontextmanager
-async def of_running(
+async def open_running(
     pools: Pools,
     hypervisor: Hypervisor,
     machine: Vm,
     guest: Guest,
-    moment: str,
+    checkpoint: str,
     earlier: str,
     known: Collection[str],
     *,
     freeze: bool,
-) -> AsyncIterator[Sequence[View]]:
+) -> AsyncIterator[Sequence[DiskView]]:
     """Open point-in-time views of a running VM's disks.
 
     Always call :func:`release` afterwards, before any other disk operation.
@@ -105,42 +107,47 @@ async def of_running(
       earlier: A previous checkpoint, from which the reader has the disks with the ids *known*.
       freeze: Whether to freeze the file systems through the guest agent, if there is one.
     """
-    disks = written(machine)
+    disks = data_disks(machine)
     # Before any scratch file is open: looking a node up is slow while QEMU has a new file.
     nodes = [await driver_for(pools, disk.pool).node_name(guest, disk.file) for disk in disks]
     if guest not in _bitmaps:
-        expected = {(node, SINCE + earlier) for node in nodes if node}
+        expected = {(node, BITMAP_PREFIX + earlier) for node in nodes if node}
         _bitmaps[guest] = expected | await _leftover_bitmaps(machine, guest)
-    tracking = await _forget_moments(guest, but=earlier)
+    tracking = await _prune_bitmaps(guest, but=earlier)
     actions, tracked = [], set()
     for disk, node in zip(disks, nodes, strict=True):
         if node is None:
             raise VmConflictError(
-                f"cannot {WHAT}",
+                f"cannot {ACTION}",
                 why=f"the QEMU of {machine.name} does not have {disk.name} open",
                 remedy=f"novacron vm restart {machine.name}",
             )
         await _add_scratch(pools, hypervisor, guest, disk, node)
         if node in tracking and disk.id in known:
             tracked.add(disk.id)
-        _bitmaps[guest].add((node, SINCE + moment))
-        actions += _actions(disk, node, moment, earlier if disk.id in tracked else "")
+        _bitmaps[guest].add((node, BITMAP_PREFIX + checkpoint))
+        actions += _backup_actions(disk, node, checkpoint, earlier if disk.id in tracked else "")
     async with guest.frozen() if freeze else contextlib.nullcontext():
-        await guest.execute("transaction", {"actions": actions}, within=SLOW)
-    await guest.learn_disks()
+        await guest.execute("transaction", {"actions": actions}, within=IO_TIMEOUT_SECONDS)
+    await guest.refresh_disks()
     if disks:
         await mirroring.export(guest, {})
     async with contextlib.AsyncExitStack() as stack:
         views = []
         for disk in disks:
-            name, changes = _name(disk), disk.id in tracked
-            one = {"type": "nbd", "id": name, "node-name": name, "bitmaps": [CHANGED] * changes}
-            await guest.execute("block-export-add", one, within=SLOW)
+            name, changes = _node_name(disk), disk.id in tracked
+            one = {
+                "type": "nbd",
+                "id": name,
+                "node-name": name,
+                "bitmaps": [CHANGED_BITMAP] * changes,
+            }
+            await guest.execute("block-export-add", one, within=IO_TIMEOUT_SECONDS)
             stream = await connect(guest.directory / mirroring.SOCKET)
             await stack.enter_async_context(stream)
-            context = nbd.BITMAP + CHANGED if changes else nbd.ALLOCATION
+            context = nbd.BITMAP + CHANGED_BITMAP if changes else nbd.ALLOCATION
             export = await nbd.Export.open(stream, name, context)
-            views.append(View(export, disk.size_bytes, changes))
+            views.append(DiskView(export, disk.size_bytes, changes))
         yield views
 
 
@@ -148,25 +155,25 @@ async def release(pools: Pools, machine: Vm, guest: Guest | None) -> None:
     """Remove the jobs, nodes and scratch files of :func:`open_running`, even after a crash."""
     if guest is not None:
         nodes = await block_nodes.node_names(guest)
-        if names := [node for node in nodes if node.startswith(PAST)]:
+        if names := [node for node in nodes if node.startswith(NODE_PREFIX)]:
             await mirroring.close_exports(guest)
             while jobs := {job["id"] for job in await guest.execute("query-jobs")} & set(names):
                 for job in jobs:
                     with contextlib.suppress(QmpError):
-                        await guest.execute("job-cancel", {"id": job}, within=SLOW)
-                await trio.sleep(LOOK / 10)
+                        await guest.execute("job-cancel", {"id": job}, within=IO_TIMEOUT_SECONDS)
+                await trio.sleep(POLL_SECONDS / 10)
             for name in names:
-                await guest.execute("blockdev-del", {"node-name": name}, within=SLOW)
-            await guest.learn_disks()
-    for disk in written(machine):
-        await trio.Path(pools.get(disk.pool).place(_scratch(disk))).unlink(missing_ok=True)
+                await guest.execute("blockdev-del", {"node-name": name}, within=IO_TIMEOUT_SECONDS)
+            await guest.refresh_disks()
+    for disk in data_disks(machine):
+        await trio.Path(pools.get(disk.pool).path_of(_scratch_file(disk))).unlink(missing_ok=True)
 
 
-def _name(disk: Disk) -> str:
-    return f"{PAST}{disk.slot}"
+def _node_name(disk: Disk) -> str:
+    return f"{NODE_PREFIX}{disk.slot}"
 
 
-def _scratch(disk: Disk) -> str:
+def _scratch_file(disk: Disk) -> str:
     return f"{disk.file}.scratch"
 
 
@@ -182,18 +189,18 @@ async def _leftover_bitmaps(vm: Vm, guest: Guest) -> set[tuple[str, str]]:
         (node["node-name"], bitmap["name"])
         for node in await guest.execute("query-named-block-nodes", {"flat": True})
         for bitmap in node.get("dirty-bitmaps", ())
-        if bitmap.get("name", "").startswith(SINCE)
+        if bitmap.get("name", "").startswith(BITMAP_PREFIX)
     }
 
 
-async def _forget_moments(guest: Guest, but: str) -> set[str]:
+async def _prune_bitmaps(guest: Guest, but: str) -> set[str]:
     """Remove the dirty bitmaps of all checkpoints except *but*; return the nodes that have it."""
     tracking = set()
     for node, name in sorted(_bitmaps[guest]):
         bitmap = {"node": node, "name": name}
         # QEMU refuses both commands if the bitmap is gone, as with a merged overlay.
         with contextlib.suppress(QmpError):
-            if name == SINCE + but:
+            if name == BITMAP_PREFIX + but:
                 await guest.execute("block-dirty-bitmap-enable", bitmap)
                 tracking.add(node)
                 continue
@@ -206,34 +213,39 @@ async def _add_scratch(
     pools: Pools, hypervisor: Hypervisor, guest: Guest, disk: Disk, node: str
 ) -> None:
     pool = pools.get(disk.pool)
-    await pools.require(pool, volumes.THIN, f"the copy-before-write scratch file of {guest.name}")
-    async with files.creating(pool, _scratch(disk), replace=True) as new:
-        await qemu_img.create(new, disk.size_bytes, what=WHAT)
-    path = str(pool.place(_scratch(disk)))
-    await hypervisor.admit(path)
+    await pools.require_space(
+        pool, volumes.EMPTY_VOLUME_BYTES, f"the copy-before-write scratch file of {guest.name}"
+    )
+    async with files.creating(pool, _scratch_file(disk), replace=True) as new:
+        await qemu_img.create(new, disk.size_bytes, what=ACTION)
+    path = str(pool.path_of(_scratch_file(disk)))
+    await hypervisor.grant_access(path)
     scratch = {
         "driver": "qcow2",
-        "node-name": _name(disk),
+        "node-name": _node_name(disk),
         "backing": node,
         "cache": {"no-flush": True},
         "file": {"driver": "file", "filename": path},
     }
-    await guest.execute("blockdev-add", scratch, within=SLOW)
+    await guest.execute("blockdev-add", scratch, within=IO_TIMEOUT_SECONDS)
 
 
-def _actions(disk: Disk, node: str, moment: str, earlier: str) -> list[dict[str, Any]]:
-    name = _name(disk)
+def _backup_actions(disk: Disk, node: str, checkpoint: str, earlier: str) -> list[dict[str, Any]]:
+    name = _node_name(disk)
     backup = {"job-id": name, "device": node, "target": name, "sync": "none"}
     # The backup comes first: from there on the disk takes no writes until the transaction ends.
     actions: list[tuple[str, dict[str, Any]]] = [
         ("blockdev-backup", backup | {"filter-node-name": f"saving-{disk.slot}"}),
-        ("block-dirty-bitmap-add", {"node": node, "name": SINCE + moment}),
+        ("block-dirty-bitmap-add", {"node": node, "name": BITMAP_PREFIX + checkpoint}),
     ]
     if earlier:
         # Export a copy: the earlier bitmap keeps tracking in case the reader fails.
-        source = {"node": node, "name": SINCE + earlier}
+        source = {"node": node, "name": BITMAP_PREFIX + earlier}
         actions += [
-            ("block-dirty-bitmap-add", {"node": name, "name": CHANGED, "disabled": True}),
-            ("block-dirty-bitmap-merge", {"node": name, "target": CHANGED, "bitmaps": [source]}),
+            ("block-dirty-bitmap-add", {"node": name, "name": CHANGED_BITMAP, "disabled": True}),
+            (
+                "block-dirty-bitmap-merge",
+                {"node": name, "target": CHANGED_BITMAP, "bitmaps": [source]},
+            ),
         ]
     return [{"type": kind, "data": data} for kind, data in actions]

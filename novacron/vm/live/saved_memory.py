@@ -11,21 +11,21 @@ import trio
 from novacron.record import Record
 from novacron.vm.errors import VmCapacityError, VmError, VmUnavailableError
 from novacron.vm.live import memory_file
-from novacron.vm.live.live_layers import LOOK, SLOW, hold, let_go
 from novacron.vm.live.migration import STALL_SECONDS
+from novacron.vm.live.overlays import IO_TIMEOUT_SECONDS, POLL_SECONDS, mark_paused, recover_guest
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.storage.driver import PoolDriver
 from novacron.vm.storage.qemu_img import Progress
 
-NAME = "memory"
-PAUSE = 50
+FD_NAME = "memory"
+MAX_DOWNTIME_MS = 50
 """As estimated by QEMU."""
-ROUNDS = 4
+MAX_PRECOPY_ROUNDS = 4
 """After these the VM is paused to finish the save."""
-PAUSE_LOOK = 0.002
+FAST_POLL_SECONDS = 0.002
 
 
-class Saved(Record):
+class SaveResult(Record):
     bytes: int
     paused_seconds: float
 
@@ -34,9 +34,9 @@ async def save(
     guest: Guest,
     driver: PoolDriver,
     name: str,
-    between: Callable[[], Awaitable[None]],
+    while_paused: Callable[[], Awaitable[None]],
     progress: Progress | None,
-) -> Saved:
+) -> SaveResult:
     """Save the running VM's memory to the new volume *name*.
 
     The VM pauses only for its last dirty pages and for *while_paused*, which sees disks consistent
@@ -47,26 +47,28 @@ async def save(
       VmError: QEMU failed to save.
     """
     await guest.freezer.check_thawed()
-    held = await hold(guest)
+    held = await mark_paused(guest)
     with await driver.open_file(name, create=True) as file:
-        async with memory_file.copying(guest, NAME, memory_file.to_file, file) as copy:
+        async with memory_file.copying(guest, FD_NAME, memory_file.to_file, file) as copy:
             try:
-                await _set(guest, stop_between=True)
-                await guest.execute("migrate", {"uri": f"fd:{NAME}"})
-                await _until(guest, "pre-switchover", held, progress)
-                await between()
-                await guest.execute("migrate-continue", {"state": "pre-switchover"}, within=SLOW)
-                await _until(guest, "completed", False, None)
+                await _configure_save(guest, stop_between=True)
+                await guest.execute("migrate", {"uri": f"fd:{FD_NAME}"})
+                await _wait_for_status(guest, "pre-switchover", held, progress)
+                await while_paused()
+                await guest.execute(
+                    "migrate-continue", {"state": "pre-switchover"}, within=IO_TIMEOUT_SECONDS
+                )
+                await _wait_for_status(guest, "completed", False, None)
             except VmError:
                 # QEMU knows only that its socket was closed.
                 _check_written(guest, copy.error)
                 raise
-            await let_go(guest)
+            await recover_guest(guest)
             paused = trio.current_time() - guest.stopped_at if held else 0.0
-            await _set(guest, stop_between=False)
+            await _configure_save(guest, stop_between=False)
             await copy.done.wait()
             _check_written(guest, copy.error)
-        return Saved(os.fstat(file.fileno()).st_size, paused)
+        return SaveResult(os.fstat(file.fileno()).st_size, paused)
 
 
 def _check_written(guest: Guest, error: OSError | None) -> None:
@@ -79,15 +81,17 @@ def _check_written(guest: Guest, error: OSError | None) -> None:
         ) from error
 
 
-async def _set(guest: Guest, *, stop_between: bool) -> None:
+async def _configure_save(guest: Guest, *, stop_between: bool) -> None:
     capability = {"capability": "pause-before-switchover", "state": stop_between}
     await guest.execute("migrate-set-capabilities", {"capabilities": [capability]})
     # The default bandwidth, 128 MiB/s, is meant for a network that others use.
-    speed = {"max-bandwidth": 2**40, "downtime-limit": PAUSE}
+    speed = {"max-bandwidth": 2**40, "downtime-limit": MAX_DOWNTIME_MS}
     await guest.execute("migrate-set-parameters", speed)
 
 
-async def _until(guest: Guest, status: str, running: bool, progress: Progress | None) -> None:
+async def _wait_for_status(
+    guest: Guest, status: str, running: bool, progress: Progress | None
+) -> None:
     while True:
         found = await guest.execute("query-migrate", within=STALL_SECONDS)
         memory = found.get("ram", {})
@@ -96,13 +100,15 @@ async def _until(guest: Guest, status: str, running: bool, progress: Progress | 
         if found["status"] in ("failed", "cancelled", "completed"):
             why = found.get("error-desc", found["status"])
             raise VmError(f"cannot save the memory of {guest.name}", why=why)
-        if running and memory.get("dirty-sync-count", 0) > ROUNDS:
+        if running and memory.get("dirty-sync-count", 0) > MAX_PRECOPY_ROUNDS:
             # The guest dirties RAM faster than the disk can write.
-            await guest.execute("stop", within=SLOW)
+            await guest.execute("stop", within=IO_TIMEOUT_SECONDS)
             running = False
         if progress is not None and memory.get("total"):
             progress(1 - memory["remaining"] / memory["total"])
-        await trio.sleep(LOOK if running and memory.get("dirty-sync-count", 0) < 2 else PAUSE_LOOK)
+        await trio.sleep(
+            POLL_SECONDS if running and memory.get("dirty-sync-count", 0) < 2 else FAST_POLL_SECONDS
+        )
 
 
 async def load(guest: Guest, driver: PoolDriver, name: str, failure: Callable[[], str]) -> None:
@@ -113,10 +119,10 @@ async def load(guest: Guest, driver: PoolDriver, name: str, failure: Callable[[]
     copy = None
     try:
         with await driver.open_file(name) as file:
-            async with memory_file.copying(guest, NAME, memory_file.from_file, file) as copy:
-                await guest.execute("migrate-incoming", {"uri": f"fd:{NAME}"})
-                await _until_loaded(guest)
-        await guest.execute("cont", within=SLOW)
+            async with memory_file.copying(guest, FD_NAME, memory_file.from_file, file) as copy:
+                await guest.execute("migrate-incoming", {"uri": f"fd:{FD_NAME}"})
+                await _wait_until_loaded(guest)
+        await guest.execute("cont", within=IO_TIMEOUT_SECONDS)
     except VmError as exc:
         with trio.move_on_after(1):
             await guest.settled.wait()
@@ -127,21 +133,21 @@ async def load(guest: Guest, driver: PoolDriver, name: str, failure: Callable[[]
                 remedy="check the pool's disk",
             ) from exc
         if guest.ended.is_set():
-            raise _useless(guest, await trio.to_thread.run_sync(failure)) from exc
+            raise _restore_error(guest, await trio.to_thread.run_sync(failure)) from exc
         raise
 
 
-async def _until_loaded(guest: Guest) -> None:
+async def _wait_until_loaded(guest: Guest) -> None:
     while True:
         found = await guest.execute("query-migrate", within=STALL_SECONDS)
         if found.get("status") == "completed":
             return
         if found.get("status") == "failed":
-            raise _useless(guest, found.get("error-desc", ""))
-        await trio.sleep(LOOK / 5)
+            raise _restore_error(guest, found.get("error-desc", ""))
+        await trio.sleep(POLL_SECONDS / 5)
 
 
-def _useless(guest: Guest, why: str) -> VmUnavailableError:
+def _restore_error(guest: Guest, why: str) -> VmUnavailableError:
     return VmUnavailableError(
         f"QEMU cannot restore the saved memory of {guest.name}",
         why=why,

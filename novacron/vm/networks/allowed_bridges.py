@@ -27,7 +27,7 @@ def allowed_bridges(node_arguments: Sequence[str]) -> list[str]:
     layers = Layers()
     try:
         args, _ = parser.parse_known_args(node_arguments)
-        for file in options.named_files(args, os.environ) or options.usual_file(os.F_OK):
+        for file in options.named_files(args, os.environ) or options.default_files(os.F_OK):
             layers.add_file(Path(file))
     except argparse.ArgumentError as exc:
         raise VmUnavailableError(

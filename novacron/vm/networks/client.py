@@ -29,12 +29,12 @@ class NetworkService:
         self._path = path
 
     async def ping(self) -> Status:
-        result, _ = await self._ask(Ping())
+        result, _ = await self._request(Ping())
         return Status._read(result)
 
     async def open_tap(self, bridge: str) -> int:
         """Create a tap on *bridge* and return its descriptor for the caller to close."""
-        _, descriptors = await self._ask(OpenTap(bridge))
+        _, descriptors = await self._request(OpenTap(bridge))
         if not descriptors:
             raise VmUnavailableError(
                 f"cannot connect a VM to {bridge}",
@@ -43,20 +43,20 @@ class NetworkService:
             )
         return descriptors[0]
 
-    async def _ask(self, request: Request) -> tuple[dict[str, Any], list[int]]:
-        give_up = trio.current_time() + RESTART_SECONDS
+    async def _request(self, request: Request) -> tuple[dict[str, Any], list[int]]:
+        deadline = trio.current_time() + RESTART_SECONDS
         with trio.move_on_after(RESPONSE_SECONDS):
             while True:
                 try:
                     return await self._exchange(request)
                 except (FileNotFoundError, ConnectionError, BlockingIOError) as exc:
                     # Retrying is safe: the kernel deletes a tap that was never received.
-                    if trio.current_time() >= give_up:
-                        raise self._unreachable(exc.strerror or str(exc)) from exc
+                    if trio.current_time() >= deadline:
+                        raise self._unreachable_error(exc.strerror or str(exc)) from exc
                 except (OSError, ValueError) as exc:
-                    raise self._unreachable(str(exc)) from exc
+                    raise self._unreachable_error(str(exc)) from exc
                 await trio.sleep(RETRY_SECONDS)
-        raise self._unreachable(f"no response within {RESPONSE_SECONDS:g} s")
+        raise self._unreachable_error(f"no response within {RESPONSE_SECONDS:g} s")
 
     async def _exchange(self, request: Request) -> tuple[dict[str, Any], list[int]]:
         with await connect_socket(self._path, socket.SOCK_SEQPACKET) as connection:
@@ -77,7 +77,7 @@ class NetworkService:
                 os.close(descriptor)
             raise
 
-    def _unreachable(self, cause: str) -> VmUnavailableError:
+    def _unreachable_error(self, cause: str) -> VmUnavailableError:
         return VmUnavailableError(
             "cannot reach the network service, which connects VMs to bridges",
             why=f"{self._path}: {cause}",
@@ -90,7 +90,7 @@ class NetworkService:
 async def _receive(connection: trio.socket.SocketType) -> tuple[bytes, list[int]]:
     descriptors = array.array("i")
     packet, control, _, _ = await connection.recvmsg(
-        messages.LONGEST_MESSAGE_BYTES,
+        messages.MAX_MESSAGE_BYTES,
         socket.CMSG_LEN(descriptors.itemsize),
         socket.MSG_CMSG_CLOEXEC,
     )

@@ -16,7 +16,7 @@ from novacron.record import Record
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 
 UNIT = "novacron-network.service"
-LONGEST_MESSAGE_BYTES = 65536
+MAX_MESSAGE_BYTES = 65536
 
 
 class Ping(Record):

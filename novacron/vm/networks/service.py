@@ -44,13 +44,13 @@ def respond(request: Request, node_arguments: Sequence[str]) -> tuple[dict[str, 
             return Status(__version__, allowed)._asdict(), []
         case OpenTap(bridge=bridge):
             if bridge not in allowed:
-                raise _not_allowed(bridge[:64], allowed)
+                raise _not_allowed_error(bridge[:64], allowed)
             descriptor = tap.open_tap(bridge)
             log.info("created a tap on %s", bridge)
             return {}, [descriptor]
 
 
-def _not_allowed(bridge: str, allowed: Sequence[str]) -> VmInvalidError:
+def _not_allowed_error(bridge: str, allowed: Sequence[str]) -> VmInvalidError:
     return VmInvalidError(
         f"cannot connect a VM to {bridge}",
         why="the network service allows " + (", ".join(allowed) or "no bridge"),
@@ -76,7 +76,7 @@ def _serve_one(connection: socket.socket, allowed_uid: int, node_arguments: Sequ
     connection.settimeout(REQUEST_TIMEOUT_SECONDS)
     try:
         _check_peer(connection, allowed_uid)
-        request = messages.decode_request(connection.recv(messages.LONGEST_MESSAGE_BYTES))
+        request = messages.decode_request(connection.recv(messages.MAX_MESSAGE_BYTES))
         result, descriptors = respond(request, node_arguments)
     except NovaCronError as exc:
         log.warning("%r", str(exc))

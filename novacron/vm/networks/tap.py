@@ -47,16 +47,16 @@ def open_tap(bridge: str) -> int:
       VmUnavailableError: permission was denied, or the kernel failed.
     """
     check_exists(bridge)
-    descriptor, name = _create()
+    descriptor, name = _create_tap()
     try:
-        _attach(name, bridge.encode())
+        _attach_to_bridge(name, bridge.encode())
     except OSError as exc:
         os.close(descriptor)
-        raise _not_attached(bridge, exc) from exc
+        raise _attach_error(bridge, exc) from exc
     return descriptor
 
 
-def _create() -> tuple[int, bytes]:
+def _create_tap() -> tuple[int, bytes]:
     """Create a tap device and return its descriptor and name."""
     try:
         with open(_TUN_DEVICE, "r+b", buffering=0) as device:
@@ -81,7 +81,7 @@ def _create() -> tuple[int, bytes]:
         ) from exc
 
 
-def _attach(tap: bytes, bridge: bytes) -> None:
+def _attach_to_bridge(tap: bytes, bridge: bytes) -> None:
     # These ioctls work on any socket family, and the service's unit allows only AF_UNIX.
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as control:
 
@@ -105,7 +105,7 @@ def _attach(tap: bytes, bridge: bytes) -> None:
         fcntl.ioctl(control, _SIOCSIFFLAGS, _FLAGS.pack(tap, _IFF_UP | _IFF_MULTICAST))
 
 
-def _not_attached(bridge: str, exc: OSError) -> VmError:
+def _attach_error(bridge: str, exc: OSError) -> VmError:
     if exc.errno == errno.EOPNOTSUPP:
         return VmInvalidError(
             f"cannot connect a VM to {bridge}",

@@ -13,10 +13,10 @@ from novacron.record import Record
 from novacron.vm.errors import VmError
 from novacron.vm.qemu.launcher import PROGRAM, Launcher
 
-DEVICE = "/dev/kvm"
-DEADLINE = 5.0
+KVM_DEVICE = "/dev/kvm"
+PROBE_TIMEOUT_SECONDS = 5.0
 """A healthy KVM needs a few milliseconds for the whole probe."""
-SLOWEST = 5000
+MAX_PROBE_MICROSECONDS = 5000
 """For the probe's 20,000 steps: a CPU takes tens, an emulated KVM (slower than TCG) over 10,000."""
 
 
@@ -29,57 +29,57 @@ class Accelerator(Record):
     """The reason, as a clause for operators."""
 
 
-async def probe(wanted: str, launcher: Launcher) -> Accelerator:
+async def probe(configured: str, launcher: Launcher) -> Accelerator:
     """Choose KVM or TCG for this host according to ``vm.accelerator``.
 
     /dev/kvm existing proves nothing, so the launcher times a short guest with QEMU's privileges.
     """
-    if wanted != "auto":
-        return Accelerator(wanted, f"vm.accelerator is {wanted}")
+    if configured != "auto":
+        return Accelerator(configured, f"vm.accelerator is {configured}")
     # Not access(2): the device policy of the node's unit denies it even for a device that exists.
-    if not await trio.Path(DEVICE).exists():
-        return _emulated(
-            f"{DEVICE} does not exist. Enable virtualization in this host's firmware, or nested "
+    if not await trio.Path(KVM_DEVICE).exists():
+        return _use_tcg(
+            f"{KVM_DEVICE} does not exist. Enable virtualization in this host's firmware, or nested "
             "virtualization if the host is itself a VM"
         )
     try:
-        with trio.fail_after(DEADLINE):
-            said = await launcher.output(str(PROGRAM), "kvm")
+        with trio.fail_after(PROBE_TIMEOUT_SECONDS):
+            output = await launcher.run_and_capture(str(PROGRAM), "kvm")
     except trio.TooSlowError:
-        return _emulated(f"the KVM test timed out after {DEADLINE:g} s")
+        return _use_tcg(f"the KVM test timed out after {PROBE_TIMEOUT_SECONDS:g} s")
     except VmError as exc:
-        return _emulated(f"KVM could not be tested: {exc}")
-    return judge(said)
+        return _use_tcg(f"KVM could not be tested: {exc}")
+    return parse_probe_output(output)
 
 
-def judge(said: str) -> Accelerator:
+def parse_probe_output(output: str) -> Accelerator:
     """Choose the accelerator from the KVM probe's output line."""
-    step, _, result = said.strip().partition(": ")
+    step, _, result = output.strip().partition(": ")
     if step == "microseconds" and result.isdecimal():
         taken = int(result)
-        if taken <= SLOWEST:
+        if taken <= MAX_PROBE_MICROSECONDS:
             return Accelerator("kvm", f"KVM ran a short test in {taken / 1000:.2f} ms")
-        return _emulated(
+        return _use_tcg(
             f"KVM is itself emulated and too slow: a 0.1 ms test took {taken / 1000:.0f} ms"
         )
     if step == "open" and result in ("Permission denied", "Operation not permitted"):
-        return _emulated(_missing_right())
-    return _emulated(f"KVM does not work on this host ({said.strip() or 'no output'})")
+        return _use_tcg(_permission_hint())
+    return _use_tcg(f"KVM does not work on this host ({output.strip() or 'no output'})")
 
 
-def _emulated(why: str) -> Accelerator:
+def _use_tcg(why: str) -> Accelerator:
     return Accelerator("tcg", why)
 
 
-def _missing_right() -> str:
-    status = os.stat(DEVICE)
+def _permission_hint() -> str:
+    status = os.stat(KVM_DEVICE)
     try:
         group = grp.getgrgid(status.st_gid).gr_name
     except KeyError:
         group = str(status.st_gid)
     if status.st_mode & stat.S_IWGRP and status.st_gid != 0:
         return (
-            f"QEMU's user has no access to {DEVICE}. Add the user to the group {group} "
+            f"QEMU's user has no access to {KVM_DEVICE}. Add the user to the group {group} "
             f"(usermod -aG {group} USER) and restart the launcher"
         )
     try:
@@ -87,6 +87,6 @@ def _missing_right() -> str:
     except KeyError:
         owner = str(status.st_uid)
     return (
-        f"only {owner} has access to {DEVICE}. Assign it to the group kvm (chgrp kvm {DEVICE}; "
-        f"chmod 660 {DEVICE}), and add QEMU's user to that group"
+        f"only {owner} has access to {KVM_DEVICE}. Assign it to the group kvm (chgrp kvm {KVM_DEVICE}; "
+        f"chmod 660 {KVM_DEVICE}), and add QEMU's user to that group"
     )

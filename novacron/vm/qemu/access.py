@@ -15,42 +15,42 @@ from novacron.config.vm import VmSettings
 from novacron.record import Record
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 
-OWN_USER = "novacron-vm"
+DEFAULT_USER = "novacron-vm"
 """Created at installation, if at all."""
 
 
-class Group(Record):
+class QemuGroup(Record):
     """The group of the user that QEMU runs as."""
 
     id: int
     data: Path
     """The node's data directory. Permissions above it are never changed."""
 
-    def admit(self, path: str, *, write: bool) -> None:
+    def grant_access(self, path: str, *, write: bool) -> None:
         """Let QEMU's group reach *path*, and with *write* modify everything below it. Blocks.
 
         Raises VmUnavailableError: a parent outside the data directory denies access.
         """
         for above in reversed(Path(path).parents):
-            self._let_pass(above)
+            self._allow_traverse(above)
         if not write:
             return
         # Setgid gives later files, such as overlays, to the group. The node's own group gets them
         # anyway, and systemd may forbid the bit.
         inherited = 0 if self.id == os.getegid() else stat.S_ISGID
         for directory, _, files in os.walk(path):
-            self._let_write(directory, 0o070 | inherited)
+            self._allow_write(directory, 0o070 | inherited)
             for file in files:
-                self._let_write(os.path.join(directory, file), 0o060)
+                self._allow_write(os.path.join(directory, file), 0o060)
         if not os.path.isdir(path):
-            self._let_write(path, 0o060)
+            self._allow_write(path, 0o060)
 
-    def may_pass(self, directory: Path) -> bool:
+    def can_traverse(self, directory: Path) -> bool:
         status = directory.stat()
         return bool(status.st_mode & (0o010 if status.st_gid == self.id else 0o001))
 
-    def _let_pass(self, directory: Path) -> None:
-        if self.may_pass(directory):
+    def _allow_traverse(self, directory: Path) -> None:
+        if self.can_traverse(directory):
             return
         if not directory.is_relative_to(self.data):
             raise VmUnavailableError(
@@ -67,7 +67,7 @@ class Group(Record):
         else:  # Preserve the other group's permissions.
             directory.chmod(mode | 0o001)
 
-    def _let_write(self, path: str, rights: int) -> None:
+    def _allow_write(self, path: str, rights: int) -> None:
         status = os.lstat(path)
         # Leave devices and links alone; QEMU already owns the files that it created.
         if status.st_uid != os.geteuid() or not (
@@ -80,20 +80,20 @@ class Group(Record):
             os.chmod(path, stat.S_IMODE(status.st_mode) | rights)
 
 
-def user_for(settings: VmSettings, data: Path) -> str | None:
+def choose_qemu_user(settings: VmSettings, data: Path) -> str | None:
     """Return the user for QEMU under a node-started launcher; None for the node's own. Blocks.
 
     Raises VmInvalidError: ``vm.user`` does not exist.
     """
     if os.geteuid() != 0:
         return None
-    for name in (settings.user,) if settings.user else (OWN_USER, "nobody"):
+    for name in (settings.user,) if settings.user else (DEFAULT_USER, "nobody"):
         try:
-            group = Group(pwd.getpwnam(name).pw_gid, data)
+            group = QemuGroup(pwd.getpwnam(name).pw_gid, data)
         except KeyError:
             continue
         # Do not open up a home directory; QEMU is still sandboxed as the node's user.
-        if settings.user or all(group.may_pass(above) for above in data.parents):
+        if settings.user or all(group.can_traverse(above) for above in data.parents):
             return name
         return None
     if settings.user:

@@ -18,7 +18,7 @@ from novacron.record import Record
 SAMPLE_INTERVAL_SECONDS = 0.5
 DISK_STALL_SECONDS = 60.0
 """How long a thread may wait for a disk or a CPU without waking once."""
-LONGEST_WAIT_SECONDS = 3600.0
+MAX_WAIT_SECONDS = 3600.0
 """Limits the wait for a QEMU that is active but never finishes."""
 
 _UNRELATED_THREADS = (b"CPU ", b"ALL CPUs", b"kvm-")
@@ -34,7 +34,7 @@ class Activity(Record):
     """Whether one of them waits for a disk or a CPU, rather than sleeping or being stopped."""
 
 
-def sample(pid: int) -> Activity:
+def sample_threads(pid: int) -> Activity:
     """Sample the activity of a QEMU's threads. Blocks: there may be hundreds."""
     counter, waiting = 0, False
     try:
@@ -59,17 +59,17 @@ async def wait_while_active(
     event: trio.Event,
     pid: int,
     stall_seconds: float,
-    longest_seconds: float = LONGEST_WAIT_SECONDS,
+    max_seconds: float = MAX_WAIT_SECONDS,
 ) -> bool:
     """Wait for *event*; return False if QEMU *pid* makes no progress for *stall_seconds*."""
     before: Activity | None = None
     active_at = trio.current_time()
-    with trio.move_on_after(max(longest_seconds, stall_seconds)):
+    with trio.move_on_after(max(max_seconds, stall_seconds)):
         while True:
             with trio.move_on_after(min(SAMPLE_INTERVAL_SECONDS, stall_seconds)):
                 await event.wait()
                 return True
-            now = await trio.to_thread.run_sync(sample, pid)
+            now = await trio.to_thread.run_sync(sample_threads, pid)
             if before is not None and now.counter != before.counter:
                 active_at = trio.current_time()
             before = now

@@ -27,7 +27,7 @@ CPU_MODEL = "Westmere"
 depend on any feature that it has seen, so a newer model is the operator's choice."""
 
 SANDBOX = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
-ODD_MEMORY = 8 * KIB
+TCG_PADDING_BYTES = 8 * KIB
 LARGEST_40_BIT_GUEST_BYTES = 1009 * GIB
 """QEMU's default of 40 address bits ends here: more would reach the range that AMD reserves below 1 TiB."""
 
@@ -62,7 +62,7 @@ def memory_bytes(machine: Vm, accelerator: str, version: tuple[int, int]) -> int
     Under TCG, QEMU before 9.0 loses writes in a migration if the size is a multiple of 256 KiB.
     """
     whole = machine.memory_bytes // MIB * MIB
-    return whole + ODD_MEMORY if accelerator == "tcg" and version < (9, 0) else whole
+    return whole + TCG_PADDING_BYTES if accelerator == "tcg" and version < (9, 0) else whole
 
 
 def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
@@ -87,9 +87,9 @@ def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
         ("sandbox", SANDBOX),
         ("rtc", "base=utc,driftfix=slew"),
         ("display", "none"),
-        *_action(qemu.version),
-        *_monitor(MONITOR, "control"),
-        *_monitor(OPERATORS_MONITOR, "readline"),
+        *_panic_action(qemu.version),
+        *_monitor_options(MONITOR, "control"),
+        *_monitor_options(OPERATORS_MONITOR, "readline"),
         *devices.options,
     ]
     if qemu.incoming:
@@ -111,12 +111,12 @@ def _physical_address_bits(machine: Vm) -> str:
     return f",phys-bits={highest_address.bit_length()}"
 
 
-def _action(version: tuple[int, int]) -> Sequence[tuple[str, str]]:
+def _panic_action(version: tuple[int, int]) -> Sequence[tuple[str, str]]:
     # A guest kernel panic then counts as a failure for the restart policy.
     return [("action", "panic=exit-failure")] if version >= (7, 1) else []
 
 
-def _monitor(name: str, mode: str) -> Sequence[tuple[str, str]]:
+def _monitor_options(name: str, mode: str) -> Sequence[tuple[str, str]]:
     """Return the options for a monitor socket. Each serves one client, so operators get their own."""
     return [
         ("chardev", f"socket,id={name},path={name},server=on,wait=off"),

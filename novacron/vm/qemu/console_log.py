@@ -13,7 +13,7 @@ from pathlib import Path
 from novacron.units import MIB
 from novacron.vm.qemu.command_line import CONSOLE_LOG
 
-KEPT_BYTES = 4 * MIB
+RETAINED_BYTES = 4 * MIB
 """A log is trimmed to this size when it reaches twice that."""
 PREPENDED_MARK = "console.prepended"
 
@@ -24,7 +24,7 @@ _rewriting = threading.Lock()
 def tail(directory: Path, size_bytes: int) -> bytes:
     """Return the end of the console log; empty if there is none. Raises OSError."""
     try:
-        with _rewriting, _opened(directory / CONSOLE_LOG, os.O_RDONLY) as log:
+        with _rewriting, _open_regular(directory / CONSOLE_LOG, os.O_RDONLY) as log:
             return os.pread(log, size_bytes, max(0, os.fstat(log).st_size - size_bytes))
     except FileNotFoundError:
         return b""
@@ -32,17 +32,17 @@ def tail(directory: Path, size_bytes: int) -> bytes:
 
 def trim(path: Path) -> None:
     """Trim a console log to its last part. Output written meanwhile may be lost."""
-    with _rewriting, _opened(path, os.O_RDWR | os.O_APPEND) as log:
+    with _rewriting, _open_regular(path, os.O_RDWR | os.O_APPEND) as log:
         size = os.fstat(log).st_size
-        if size > 2 * KEPT_BYTES:
-            end = os.pread(log, KEPT_BYTES, size - KEPT_BYTES)
+        if size > 2 * RETAINED_BYTES:
+            end = os.pread(log, RETAINED_BYTES, size - RETAINED_BYTES)
             os.ftruncate(log, 0)
             os.write(log, end)
 
 
 def clear(directory: Path) -> None:
     """Empty the log of a QEMU whose guest has not run yet. Raises OSError."""
-    with _rewriting, _opened(directory / CONSOLE_LOG, os.O_WRONLY) as log:
+    with _rewriting, _open_regular(directory / CONSOLE_LOG, os.O_WRONLY) as log:
         os.ftruncate(log, 0)
 
 
@@ -55,12 +55,12 @@ def prepend(directory: Path, earlier: bytes, key: str) -> None:
     path = directory / CONSOLE_LOG
     with (
         _rewriting,
-        _opened(directory / PREPENDED_MARK, os.O_RDWR | os.O_CREAT) as mark,
-        _opened(path, os.O_WRONLY | os.O_APPEND) as appending,
-        _opened(path, os.O_RDWR) as log,
+        _open_regular(directory / PREPENDED_MARK, os.O_RDWR | os.O_CREAT) as mark,
+        _open_regular(path, os.O_WRONLY | os.O_APPEND) as appending,
+        _open_regular(path, os.O_RDWR) as log,
     ):
         # A log of this size may have been trimmed, and then does not continue *earlier*.
-        if os.read(mark, len(key)) == key.encode() or os.fstat(log).st_size >= KEPT_BYTES:
+        if os.read(mark, len(key)) == key.encode() or os.fstat(log).st_size >= RETAINED_BYTES:
             return
         os.pwrite(mark, key.encode(), 0)
         # A disk that is nearly full takes only a part.
@@ -70,7 +70,7 @@ def prepend(directory: Path, earlier: bytes, key: str) -> None:
 
 
 @contextlib.contextmanager
-def _opened(path: Path, flags: int) -> Iterator[int]:
+def _open_regular(path: Path, flags: int) -> Iterator[int]:
     """Open a regular file only: QEMU could have replaced it with a link or a pipe."""
     descriptor = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, 0o600)
     try:

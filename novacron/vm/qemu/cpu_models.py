@@ -17,7 +17,7 @@ def read_model_names(cpu_help: str) -> tuple[str, ...]:
     return tuple(re.findall(r"^(?:x86 +| +)(\S+)", models, re.M))
 
 
-def spell_model(text: str, known: Collection[str]) -> str:
+def normalize_model(text: str, known: Collection[str]) -> str:
     """Return a CPU model in the letter case of *known*. Raises VmInvalidError if invalid."""
     name, *options = text.split(",")
     spellings = {one.lower(): one for one in known}

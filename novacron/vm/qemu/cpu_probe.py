@@ -24,7 +24,7 @@ from novacron.vm.qemu.launcher import Launcher
 
 log = logging.getLogger("novacron.vm")
 
-DEADLINE_SECONDS = 20.0
+TIMEOUT_SECONDS = 20.0
 FIRST_VCPU = "/machine/unattached/device[0]"
 """The QOM path of vCPU 0 on the ``pc`` machine type."""
 MONITOR_DESCRIPTOR = 4
@@ -46,8 +46,8 @@ class CpuProbe:
 
     def __init__(self, launcher: Launcher) -> None:
         self._launcher = launcher
-        self._asked: Qemu | None = None
-        self._turn = trio.Lock()
+        self._probed_qemu: Qemu | None = None
+        self._lock = trio.Lock()
         self.host_features: frozenset[str] = frozenset()
         """KVM's CPU features, by QEMU's names; empty if unknown or without KVM."""
         self.problem = ""
@@ -57,8 +57,8 @@ class CpuProbe:
         """Probe :attr:`host_features` once per QEMU binary. The next call retries a failure."""
         if accelerator != "kvm":
             return
-        async with self._turn:
-            if self._asked == qemu:
+        async with self._lock:
+            if self._probed_qemu == qemu:
                 return
             try:
                 cpu = await self._run(qemu, accelerator, qemu.machine_type, "host")
@@ -67,7 +67,7 @@ class CpuProbe:
                     log.warning("%s; new VMs get a CPU model without mitigation flags", exc)
                 self.host_features, self.problem = frozenset(), str(exc)
             else:
-                self.host_features, self.problem, self._asked = cpu.features, "", qemu
+                self.host_features, self.problem, self._probed_qemu = cpu.features, "", qemu
 
     async def probe(self, qemu: Qemu, accelerator: str, machine_type: str, model: str) -> GuestCpu:
         """Return the CPU that a guest with *model* would get on this host.
@@ -90,21 +90,21 @@ class CpuProbe:
         argv += ["-mon", "chardev=qmp,mode=control"]
         queries = cpu_queries(model, FIRST_VCPU)
         try:
-            with trio.fail_after(DEADLINE_SECONDS):
-                output, replies = await self._converse(argv, queries)
+            with trio.fail_after(TIMEOUT_SECONDS):
+                output, replies = await self._query_qemu(argv, queries)
         except trio.TooSlowError:
-            raise CpuProbeError(f"QEMU did not respond within {DEADLINE_SECONDS:g} s") from None
+            raise CpuProbeError(f"QEMU did not respond within {TIMEOUT_SECONDS:g} s") from None
         except (VmError, OSError) as exc:
             raise CpuProbeError(str(exc)) from exc
         try:
-            results = _results(replies)
+            results = _parse_replies(replies)
             if not results:
-                raise _QemuRefusedError(_complaint(output))
+                raise _QemuRefusedError(_error_text(output))
             return read_cpu(results)
         except (AttributeError, KeyError, TypeError, ValueError) as exc:
             raise CpuProbeError(f"unexpected response: {exc}") from exc
 
-    async def _converse(
+    async def _query_qemu(
         self, argv: Sequence[str], queries: Sequence[tuple[str, JsonObject]]
     ) -> tuple[str, bytes]:
         """Run QEMU with *queries*; return its output and QMP replies, which fit the socket buffer."""
@@ -118,7 +118,7 @@ class CpuProbe:
             ours.sendall("".join(f"{json.dumps(one)}\n" for one in commands).encode())
             # QEMU drops a disconnected client's commands. As it holds our end too, it reaches
             # `quit` even if this node dies.
-            output = await self._launcher.output(
+            output = await self._launcher.run_and_capture(
                 *argv, descriptors=(theirs.fileno(), ours.fileno())
             )
             replies = b""
@@ -128,7 +128,7 @@ class CpuProbe:
         return output, replies
 
 
-def _results(replies: bytes) -> list[Any]:
+def _parse_replies(replies: bytes) -> list[Any]:
     """Return the results in QMP replies. Raises CpuProbeError if a query failed."""
     results = []
     for reply in map(json.loads, replies.splitlines()):
@@ -139,6 +139,6 @@ def _results(replies: bytes) -> list[Any]:
     return results
 
 
-def _complaint(output: str) -> str:
+def _error_text(output: str) -> str:
     lines = [line.strip() for line in output.splitlines() if line and "warning:" not in line]
     return "; ".join(lines)[:300] or "QEMU exited without a message"

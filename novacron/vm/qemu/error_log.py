@@ -6,7 +6,7 @@ import os
 import time
 from pathlib import Path
 
-NAME = "qemu.log"
+FILE_NAME = "qemu.log"
 RUN_MARK = "--- QEMU starts"
 TAIL_BYTES = 64 * 1024
 REASON_LINES = 4
@@ -16,14 +16,14 @@ REASON_CHARACTERS = 800
 def mark_run(directory: Path) -> None:
     """Append a start marker to qemu.log, so that older errors are ignored. Blocks."""
     flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
-    with open(os.open(directory / NAME, flags, 0o600), "w") as log:
+    with open(os.open(directory / FILE_NAME, flags, 0o600), "w") as log:
         log.write(f"{RUN_MARK} at {time.strftime('%Y-%m-%d %H:%M:%S %z')}\n")
 
 
 def last_error(directory: Path) -> str:
     """Return the error that the latest QEMU logged, or an empty string. Blocks."""
     try:
-        with (directory / NAME).open("rb") as log:
+        with (directory / FILE_NAME).open("rb") as log:
             log.seek(max(0, os.fstat(log.fileno()).st_size - TAIL_BYTES))
             text = log.read(TAIL_BYTES).decode(errors="replace")
     except OSError:

@@ -11,7 +11,7 @@ from novacron.vm.errors import VmUnavailableError
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.guest import Guest
 
-NAMED_AT_MOST = 12
+MAX_FEATURES_PER_MESSAGE = 12
 
 Feature = tuple[str, int, int]
 """Register, leaf and bit of CPUID."""
@@ -33,9 +33,9 @@ class GuestCpu(Record):
         return {"vendor": self.vendor, "features": sorted(self.features)}
 
 
-def cpu_from_wire(told: Mapping[str, Any]) -> GuestCpu:
+def cpu_from_wire(wire: Mapping[str, Any]) -> GuestCpu:
     """Parse the result of :meth:`GuestCpu.to_wire`. Raises KeyError, TypeError."""
-    return GuestCpu(str(told["vendor"]), frozenset(map(str, told["features"])))
+    return GuestCpu(str(wire["vendor"]), frozenset(map(str, wire["features"])))
 
 
 def cpu_queries(model: str, path: str) -> list[tuple[str, JsonObject]]:
@@ -54,16 +54,18 @@ def read_cpu(results: Sequence[Any]) -> GuestCpu:
     expansion, vendor, unavailable, filtered = results
     # An expansion lists what the model asks for, whether or not the host has it.
     asked = frozenset(name for name, value in expansion["model"]["props"].items() if value is True)
-    return GuestCpu(vendor, asked.difference(unavailable), frozenset(unavailable), _bits(filtered))
+    return GuestCpu(
+        vendor, asked.difference(unavailable), frozenset(unavailable), _cpuid_bits(filtered)
+    )
 
 
-async def cpu_of(guest: Guest, model: str) -> GuestCpu:
+async def query_guest_cpu(guest: Guest, model: str) -> GuestCpu:
     """Query the CPU of a running VM that was started with *model*. Raises VmError."""
     path = (await guest.execute("query-cpus-fast"))[0]["qom-path"]
     return read_cpu([await guest.execute(*query) for query in cpu_queries(model, path)])
 
 
-def _bits(leaves: Iterable[Mapping[str, Any]]) -> frozenset[Feature]:
+def _cpuid_bits(leaves: Iterable[Mapping[str, Any]]) -> frozenset[Feature]:
     return frozenset(
         (leaf["cpuid-register"], leaf["cpuid-input-eax"], bit)
         for leaf in leaves
@@ -72,7 +74,7 @@ def _bits(leaves: Iterable[Mapping[str, Any]]) -> frozenset[Feature]:
     )
 
 
-def check_cpu(name: str, source: GuestCpu, destination: GuestCpu) -> None:
+def check_cpu_compatible(name: str, source: GuestCpu, destination: GuestCpu) -> None:
     """Raise VmUnavailableError if VM *name* cannot live-migrate between these CPUs."""
     if source.vendor != destination.vendor:
         raise VmUnavailableError(
@@ -92,10 +94,11 @@ def check_features(name: str, lacking: Iterable[Feature]) -> None:
 
 def _check_missing(name: str, missing: Sequence[str]) -> None:
     if missing:
-        more = len(missing) - NAMED_AT_MOST
+        more = len(missing) - MAX_FEATURES_PER_MESSAGE
         raise VmUnavailableError(
             f"the destination's CPU lacks features that {name} may use",
-            why=", ".join(missing[:NAMED_AT_MOST]) + (f" and {more} more" if more > 0 else ""),
+            why=", ".join(missing[:MAX_FEATURES_PER_MESSAGE])
+            + (f" and {more} more" if more > 0 else ""),
             remedy=f"migrate it with --offline, or run `novacron vm edit {name} --cpu-model auto` "
             "and restart it",
         )

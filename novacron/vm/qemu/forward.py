@@ -13,8 +13,8 @@ from novacron.vm.errors import VmUnresponsiveError
 if TYPE_CHECKING:
     from novacron.vm.qemu.guest import Guest
 
-DEADLINE = 10.0
-LOOK = 0.05
+CONNECT_TIMEOUT_SECONDS = 10.0
+POLL_SECONDS = 0.05
 KEEPALIVE_SECONDS = 15
 """Between two probes of an idle connection; the kernel gives up after nine."""
 
@@ -67,69 +67,69 @@ async def open_port(guest: Guest, port: int, addresses: list[str]) -> GuestConne
     """
     for address in addresses:
         try:
-            with trio.fail_after(DEADLINE):
+            with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
                 return GuestConnection(guest, await trio.open_tcp_stream(address, port))
         except (OSError, trio.TooSlowError):
             continue
     if addresses:
-        raise _silent(guest, port)
-    return GuestConnection(guest, await _through_qemu(guest, port))
+        raise _no_response_error(guest, port)
+    return GuestConnection(guest, await _connect_via_hostfwd(guest, port))
 
 
-async def _through_qemu(guest: Guest, port: int) -> trio.SocketStream:
+async def _connect_via_hostfwd(guest: Guest, port: int) -> trio.SocketStream:
     """Connect to a guest port through a temporary host forward on loopback."""
-    entry = await _open(guest, port)
+    entry = await _add_hostfwd(guest, port)
     try:
         stream = await trio.open_tcp_stream("127.0.0.1", entry)
     except OSError as exc:
-        raise _silent(guest, port) from exc
+        raise _no_response_error(guest, port) from exc
     finally:
         with trio.CancelScope(shield=True):
-            await _ask(guest, f"hostfwd_remove net0 tcp:127.0.0.1:{entry}")
+            await _run_hmp(guest, f"hostfwd_remove net0 tcp:127.0.0.1:{entry}")
     try:
         # QEMU accepts the connection before the guest does, so poll its connection table.
-        with trio.fail_after(DEADLINE):
-            while (state := await _state(guest, entry, port)) != "ESTABLISHED":
+        with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
+            while (state := await _connection_state(guest, entry, port)) != "ESTABLISHED":
                 if state is None:
-                    raise _silent(guest, port)
-                await trio.sleep(LOOK)
+                    raise _no_response_error(guest, port)
+                await trio.sleep(POLL_SECONDS)
     except trio.TooSlowError:
         await stream.aclose()
-        raise _silent(guest, port) from None
+        raise _no_response_error(guest, port) from None
     except BaseException:
         stream.socket.close()
         raise
     return stream
 
 
-async def _open(guest: Guest, port: int) -> int:
-    before = {line[2] for line in await _lines(guest) if line[0] == "HOST_FORWARD"}
-    await _ask(guest, f"hostfwd_add net0 tcp:127.0.0.1:0-:{port}")
-    for state, _, entry, _, target in await _lines(guest):
+async def _add_hostfwd(guest: Guest, port: int) -> int:
+    before = {line[2] for line in await _usernet_table(guest) if line[0] == "HOST_FORWARD"}
+    await _run_hmp(guest, f"hostfwd_add net0 tcp:127.0.0.1:0-:{port}")
+    for state, _, entry, _, target in await _usernet_table(guest):
         if state == "HOST_FORWARD" and int(target) == port and entry not in before:
             return int(entry)
-    raise _silent(guest, port)
+    raise _no_response_error(guest, port)
 
 
-async def _state(guest: Guest, entry: int, port: int) -> str | None:
-    for state, _, source, _, target in await _lines(guest):
+async def _connection_state(guest: Guest, entry: int, port: int) -> str | None:
+    for state, _, source, _, target in await _usernet_table(guest):
         if (int(source), int(target)) == (entry, port) and state != "HOST_FORWARD":
             return state
     return None
 
 
-async def _lines(guest: Guest) -> list[tuple[str, ...]]:
-    return _LINE.findall(await _ask(guest, "info usernet"))
+async def _usernet_table(guest: Guest) -> list[tuple[str, ...]]:
+    return _LINE.findall(await _run_hmp(guest, "info usernet"))
 
 
-async def _ask(guest: Guest, line: str) -> str:
+async def _run_hmp(guest: Guest, line: str) -> str:
     answer: str = await guest.execute(
         "human-monitor-command", {"command-line": line}, wait_while_busy=False
     )
     return answer
 
 
-def _silent(guest: Guest, port: int) -> VmUnresponsiveError:
+def _no_response_error(guest: Guest, port: int) -> VmUnresponsiveError:
     return VmUnresponsiveError(
         f"cannot connect to port {port} of {guest.name}",
         why="the guest is still booting, or nothing listens on that port",

@@ -23,22 +23,22 @@ from novacron.vm.qemu.command_line import AGENT, MONITOR
 from novacron.vm.qemu.forward import open_port
 from novacron.vm.qemu.freeze import Freezer
 from novacron.vm.qemu.guest_agent import GuestAgent
-from novacron.vm.qemu.processes import Process, is_running, wait_ended
+from novacron.vm.qemu.processes import Process, is_running, wait_for_exit
 from novacron.vm.qemu.qmp import Monitor, QmpError
 
 log = logging.getLogger("novacron.vm")
 
-BEAT = 5.0
-BEAT_DEADLINE = 3.0
-QUIT_GRACE = 5.0
+HEARTBEAT_SECONDS = 5.0
+HEARTBEAT_TIMEOUT_SECONDS = 3.0
+QUIT_GRACE_SECONDS = 5.0
 """How long QEMU may make no progress after ``quit`` before it is killed."""
-LONGEST_QUIT_SECONDS = 30.0
+MAX_QUIT_SECONDS = 30.0
 """For a QEMU that is still flushing its disks; more for a large guest."""
-LONGEST_START_SECONDS = 300.0
+MAX_START_SECONDS = 300.0
 """For a QEMU that is still opening its disks and mapping its memory; more for a large guest."""
-KILL_GRACE = 30.0
+KILL_GRACE_SECONDS = 30.0
 """A killed process frees its memory before it exits; more for a large guest."""
-AGAIN = 0.05
+RECONNECT_SECONDS = 0.05
 """The initial back-off; it doubles up to 2 s."""
 LONG_PAUSE_SECONDS = 1.0
 """A shorter pause, as for a snapshot, costs the guest's clock less than setting it would."""
@@ -91,11 +91,11 @@ class Guest:
         self.freezer = Freezer(self.agent, directory, name)
         self.state = "starting"
         self.why = ""
-        self.held = ""
+        self.freeze_reason = ""
         """Why the launcher's watchdog has frozen the process; empty if it has not."""
         self._status = ""
         """QEMU's last reported run state."""
-        self.full: str | None = None
+        self.full_disk: str | None = None
         """The name of the disk that is out of space, while that pauses the VM."""
         self.full_since = 0.0
         self.bridged = bridged
@@ -129,49 +129,51 @@ class Guest:
         self._kill = kill
         self._memory_bytes = memory_bytes
         self._monitor: Monitor | None = None
-        self._reached = trio.Event()
-        self.news = trio.Event()
+        self._connected = trio.Event()
+        self.next_event = trio.Event()
         """Set by the next QMP event, and then replaced."""
 
     # --- Watching ----------------------------------------------------------------------------------
 
-    async def attend(self) -> None:
+    async def supervise(self) -> None:
         """Maintain the QMP connection until the QEMU process exits."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._keep_connected)
-            nursery.start_soon(self._keep_clock)
+            nursery.start_soon(self._reconnect_loop)
+            nursery.start_soon(self._sync_clock_loop)
             nursery.start_soon(self.freezer.run)
-            await wait_ended(self.process.pid, self.process.started)
+            await wait_for_exit(self.process.pid, self.process.started)
             nursery.cancel_scope.cancel()
         if self._monitor is not None:
             self._monitor.close()
         self.ended.set()
 
-    async def _keep_connected(self) -> None:
-        pause = AGAIN
+    async def _reconnect_loop(self) -> None:
+        pause = RECONNECT_SECONDS
         while True:
             try:
-                monitor = await Monitor.open(self.directory / MONITOR, self._event, BEAT_DEADLINE)
+                monitor = await Monitor.open(
+                    self.directory / MONITOR, self._handle_event, HEARTBEAT_TIMEOUT_SECONDS
+                )
             except OSError:
                 # The socket is missing, but the process is still alive.
                 if pause > 1.0:
-                    self._set("unresponsive", "the QMP socket is unreachable")
+                    self._set_state("unresponsive", "the QMP socket is unreachable")
             except VmUnresponsiveError as exc:
-                self._set("unresponsive", exc.why)
+                self._set_state("unresponsive", exc.why)
             else:
                 try:
-                    await self._use(monitor)
-                    pause = AGAIN
+                    await self._run_monitor(monitor)
+                    pause = RECONNECT_SECONDS
                 except Exception:
                     # A guest that has taken over its QEMU can send anything.
                     why = "QEMU sent an invalid QMP response"
                     if self.why != why:
                         log.exception("cannot use the VM's QMP monitor", extra={"vm": self.name})
-                    self._set("unresponsive", why)
+                    self._set_state("unresponsive", why)
             await trio.sleep(pause)
             pause = min(2.0, pause * 2)
 
-    async def _keep_clock(self) -> None:
+    async def _sync_clock_loop(self) -> None:
         """Set the guest's clock through its agent after each pause, since it stops with the vCPUs."""
         while True:
             await self._clock_behind.wait()
@@ -184,7 +186,7 @@ class Guest:
                     await self._clock_behind.wait()
                     break
 
-    async def _use(self, monitor: Monitor) -> None:
+    async def _run_monitor(self, monitor: Monitor) -> None:
         async with trio.open_nursery() as nursery:
 
             @nursery.start_soon
@@ -194,50 +196,50 @@ class Guest:
 
             try:
                 try:
-                    await self._confirm(monitor)
+                    await self._verify_uuid(monitor)
                     self._monitor = monitor
-                    await self.learn_disks()
+                    await self.refresh_disks()
                 except VmError as exc:
-                    self._set("unresponsive", exc.why or exc.what)
+                    self._set_state("unresponsive", exc.why or exc.what)
                     return
-                await self._look(monitor)
-                self._reached.set()
+                await self._poll_status(monitor)
+                self._connected.set()
                 while True:
-                    await trio.sleep(BEAT)
-                    await self._look(monitor)
+                    await trio.sleep(HEARTBEAT_SECONDS)
+                    await self._poll_status(monitor)
             finally:
                 self._monitor = None
                 monitor.close()
 
-    async def _confirm(self, monitor: Monitor) -> None:
+    async def _verify_uuid(self, monitor: Monitor) -> None:
         """Check that the monitor belongs to this VM; the socket may have been reused."""
         found = await monitor.execute("query-uuid")
         if found["UUID"] != self.id:
             raise VmError(f"the QMP socket of {self.name} belongs to another VM, {found['UUID']}")
 
-    async def _look(self, monitor: Monitor) -> None:
+    async def _poll_status(self, monitor: Monitor) -> None:
         try:
-            status = await monitor.execute("query-status", within=BEAT_DEADLINE)
-            if status["status"] == "io-error" and self.full is None:
-                self.full = await self._full_disk(monitor)
+            status = await monitor.execute("query-status", within=HEARTBEAT_TIMEOUT_SECONDS)
+            if status["status"] == "io-error" and self.full_disk is None:
+                self.full_disk = await self._find_full_disk(monitor)
                 self.full_since = trio.current_time()
         except VmUnresponsiveError as exc:
             if not monitor.closed:
-                self._set("unresponsive", exc.why)
+                self._set_state("unresponsive", exc.why)
             return
-        self._take(status["status"])
+        self._apply_status(status["status"])
         if self._status == "internal-error":
             self.internal_error = True
             with contextlib.suppress(VmError):
-                await self.end()
+                await self.terminate()
 
-    def _take(self, status: str) -> None:
+    def _apply_status(self, status: str) -> None:
         self._status = status
         if status == "running":
-            self.full = None
+            self.full_disk = None
         why = ""
-        if self.full is not None:
-            why = f"no space left for {self.full}"
+        if self.full_disk is not None:
+            why = f"no space left for {self.full_disk}"
         elif status == "guest-panicked":
             why = "the guest's kernel panicked"
         elif status == "io-error":
@@ -246,15 +248,15 @@ class Guest:
             why = "the guest suspended itself"
         elif status == "internal-error":
             why = "KVM reported an internal error"
-        self._set(_STATES.get(status, "paused"), why)
+        self._set_state(_STATES.get(status, "paused"), why)
 
-    async def _full_disk(self, monitor: Monitor) -> str | None:
+    async def _find_full_disk(self, monitor: Monitor) -> str | None:
         for block in await monitor.execute("query-block"):
             if block.get("io-status") == "nospace":
                 return _disk_name(block)
         return None
 
-    async def learn_disks(self) -> None:
+    async def refresh_disks(self) -> None:
         """Reload the mapping from block nodes to disks. Call after disks or overlays change."""
         self._disks = {
             block["node-name"]: _disk_name(block)
@@ -263,45 +265,45 @@ class Guest:
             if "node-name" in block
         }
 
-    def _event(self, name: str, data: JsonObject) -> None:
+    def _handle_event(self, name: str, data: JsonObject) -> None:
         match name:
             case "STOP" | "RESUME" if self._reactivating:
                 pass
             case "STOP":
                 self.stopped_at = trio.current_time()
-                if self.full is None:
-                    self._set("paused", "")
+                if self.full_disk is None:
+                    self._set_state("paused", "")
             case "RESUME":
                 self.resumed_at = trio.current_time()
                 # Without a STOP before it, the guest was restored or has migrated here.
                 if not self.stopped_at or self.resumed_at - self.stopped_at >= LONG_PAUSE_SECONDS:
                     self._clock_behind.set()
-                self._take("running")
+                self._apply_status("running")
             case "SUSPEND":
-                self._take("suspended")
+                self._apply_status("suspended")
             case "WAKEUP":
                 self._clock_behind.set()
-                self._take("running")
+                self._apply_status("running")
             case "BLOCK_IO_ERROR" if data.get("action") == "stop" and data.get("nospace"):
-                self.full = self._disks.get(str(data.get("node-name")), "a disk")
+                self.full_disk = self._disks.get(str(data.get("node-name")), "a disk")
                 self.full_since = trio.current_time()
-                self._take("io-error")
+                self._apply_status("io-error")
             case "SHUTDOWN":
                 self.shut_down = bool(data.get("guest")) and data.get("reason") != "guest-panic"
-                self._set("stopping", "")
+                self._set_state("stopping", "")
             case "GUEST_PANICKED":
                 self.panicked = True
-        self.news.set()
-        self.news = trio.Event()
+        self.next_event.set()
+        self.next_event = trio.Event()
 
-    def hold(self, why: str) -> None:
+    def set_frozen(self, why: str) -> None:
         """Record why the watchdog has frozen the VM's process; empty means it was resumed."""
-        self.held = why
-        self._take(self._status)
+        self.freeze_reason = why
+        self._apply_status(self._status)
 
-    def _set(self, state: str, why: str) -> None:
-        if self.held:
-            state, why = "paused", self.held
+    def _set_state(self, state: str, why: str) -> None:
+        if self.freeze_reason:
+            state, why = "paused", self.freeze_reason
         if (state, why) != (self.state, self.why):
             self.state, self.why = state, why
             self._on_change(self)
@@ -319,26 +321,26 @@ class Guest:
 
     # --- Commands --------- --------------------------------------------------------------------
 
-    async def reached(self, within: float) -> None:
+    async def wait_connected(self, within: float) -> None:
         """Wait until the monitor responds or QEMU exits. Raises VmUnresponsiveError on timeout."""
         with trio.move_on_after(within):
             async with trio.open_nursery() as nursery:
-                for event in (self._reached, self.ended):
+                for event in (self._connected, self.ended):
                     nursery.start_soon(_cancel_after, event, nursery.cancel_scope)
             return
         raise VmUnresponsiveError(
             f"QEMU of {self.name} is not responding", why=f"timed out after {within:g} s"
         )
 
-    async def started(self, stall_seconds: float) -> None:
+    async def wait_started(self, stall_seconds: float) -> None:
         """Wait for a new QEMU's monitor, extending the timeout while it makes progress."""
-        longest = scaled_seconds(LONGEST_START_SECONDS, self._memory_bytes)
+        longest = scaled_seconds(MAX_START_SECONDS, self._memory_bytes)
         began = trio.current_time()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_cancel_after, self.ended, nursery.cancel_scope)
-            await wait_while_active(self._reached, self.process.pid, stall_seconds, longest)
+            await wait_while_active(self._connected, self.process.pid, stall_seconds, longest)
             nursery.cancel_scope.cancel()
-        if not (self._reached.is_set() or self.ended.is_set()):
+        if not (self._connected.is_set() or self.ended.is_set()):
             raise VmUnresponsiveError(
                 f"QEMU of {self.name} is not responding",
                 why=f"timed out after {trio.current_time() - began:.0f} s",
@@ -375,14 +377,14 @@ class Guest:
         else:
             yield False
 
-    async def port(self, port: int) -> trio.abc.HalfCloseableStream:
+    async def connect_port(self, port: int) -> trio.abc.HalfCloseableStream:
         """Connect to a TCP port of the guest. Raises VmUnresponsiveError."""
         return await open_port(self, port, self.addresses)
 
     async def pause(self) -> None:
         await self.execute("stop")
         if self._status != "suspended":
-            self._set("paused", "")
+            self._set_state("paused", "")
 
     async def resume(self) -> None:
         """Resume a paused VM, or wake a suspended one. Raises VmConflictError if QEMU refuses."""
@@ -392,7 +394,7 @@ class Guest:
             # From QEMU 9.0 on, a guest can be paused while it is suspended.
             if await self._query_status() == "suspended":
                 await self.execute("system_wakeup")
-                self._take("running")
+                self._apply_status("running")
         except QmpError as exc:
             raise VmConflictError(f"cannot resume {self.name}", why=exc.text) from exc
         if before != "running":
@@ -407,14 +409,14 @@ class Guest:
         self._reactivating = True
         try:
             await self.execute("cont", followed_by="stop", within=within)
-            self._take((await self.execute("query-status", within=within))["status"])
+            self._apply_status((await self.execute("query-status", within=within))["status"])
         finally:
             self._reactivating = False
 
     async def _query_status(self) -> str:
         return str((await self.execute("query-status"))["status"])
 
-    async def ask_to_shut_down(self) -> None:
+    async def request_shutdown(self) -> None:
         """Request a shutdown through both ACPI and the guest agent; guests may ignore either."""
         if self.state == "paused":
             await self.resume()
@@ -422,22 +424,22 @@ class Guest:
         with contextlib.suppress(VmError):
             await self.agent.shut_down()
 
-    async def end(self) -> None:
+    async def terminate(self) -> None:
         """Terminate QEMU now, flushing its disks if it still can.
 
         Raises VmUnresponsiveError: the process survives SIGKILL, as when its disk hangs.
         """
-        if not self.held:
+        if not self.freeze_reason:
             # A process stopped by a signal can neither flush nor exit.
-            await self._signal(signal.SIGCONT)
-        if self._monitor is not None and not self.held:
+            await self._send_signal(signal.SIGCONT)
+        if self._monitor is not None and not self.freeze_reason:
             with contextlib.suppress(VmError):
-                await self.execute("quit", within=QUIT_GRACE, wait_while_busy=False)
-            longest = scaled_seconds(LONGEST_QUIT_SECONDS, self._memory_bytes)
-            if await wait_while_active(self.ended, self.process.pid, QUIT_GRACE, longest):
+                await self.execute("quit", within=QUIT_GRACE_SECONDS, wait_while_busy=False)
+            longest = scaled_seconds(MAX_QUIT_SECONDS, self._memory_bytes)
+            if await wait_while_active(self.ended, self.process.pid, QUIT_GRACE_SECONDS, longest):
                 return
-        await self._signal(signal.SIGKILL)
-        with trio.move_on_after(scaled_seconds(KILL_GRACE, self._memory_bytes)):
+        await self._send_signal(signal.SIGKILL)
+        with trio.move_on_after(scaled_seconds(KILL_GRACE_SECONDS, self._memory_bytes)):
             await self.ended.wait()
             return
         raise VmUnresponsiveError(
@@ -448,9 +450,9 @@ class Guest:
 
     async def kill(self) -> None:
         """Send SIGKILL to QEMU, so that it cannot write anything more."""
-        await self._signal(signal.SIGKILL)
+        await self._send_signal(signal.SIGKILL)
 
-    async def _signal(self, number: signal.Signals) -> None:
+    async def _send_signal(self, number: signal.Signals) -> None:
         with contextlib.suppress(ProcessLookupError):
             descriptor = pidfd_open(self.process.pid)
             try:

@@ -26,20 +26,20 @@ from novacron.units import MIB
 from novacron.unix_sockets import connect
 from novacron.vm.errors import VmConflictError, VmError, VmOutputError, VmUnresponsiveError
 
-DEADLINE = 5.0
+TIMEOUT_SECONDS = 5.0
 STALL_SECONDS = 30.0
 """How long the agent may be silent while a command's input or output is transferred."""
 MAX_INPUT_BYTES = 32 * MIB
 """Of a command's stdin. The agent parses at most 64 MiB, in base64."""
 MAX_OUTPUT_BYTES = 16 * MIB
 """Of each of a command's two outputs: the agent discards the rest."""
-MAX_ANSWER_BYTES = 4 * MIB
+MAX_RESPONSE_BYTES = 4 * MIB
 MAX_RESULT_BYTES = 3 * MAX_OUTPUT_BYTES
 """Of the response with both outputs, in base64."""
 MAX_STALE_LINES = 100
 """Skipped at the start of a session. An abandoned session leaves two."""
 MAX_SYNC_BYTES = 100
-PIECE_BYTES = 65536
+CHUNK_BYTES = 65536
 MAX_JSON_VALUES = 100_000
 """Per response. Millions would stall the node's event loop, and take gigabytes to parse."""
 MAX_ADDRESSES = 64
@@ -51,31 +51,31 @@ _Counter = Annotated[int, Field(ge=0, lt=2**64)]
 _Number = Annotated[int, Field(ge=-(2**32), le=2**32)]
 
 
-class _Answer(BaseModel):
+class _Response(BaseModel):
     model_config = ConfigDict(strict=True)
 
 
-class _Address(_Answer):
+class _Address(_Response):
     # Windows appends the scope to a link-local address.
     text: str = Field(alias="ip-address", pattern=r"^[0-9A-Fa-f:.]{2,45}(%[0-9A-Za-z._-]{1,32})?$")
 
 
-class _Statistics(_Answer):
+class _Statistics(_Response):
     rx_bytes: _Counter = Field(default=0, alias="rx-bytes")
     tx_bytes: _Counter = Field(default=0, alias="tx-bytes")
 
 
-class _Nic(_Answer):
+class _Nic(_Response):
     name: str = Field(max_length=256)
     addresses: list[_Address] = Field(default_factory=list, alias="ip-addresses")
     statistics: _Statistics = Field(default_factory=_Statistics)
 
 
-class _ExecStarted(_Answer):
+class _ExecStarted(_Response):
     pid: _Number
 
 
-class _ExecStatus(_Answer):
+class _ExecStatus(_Response):
     exited: bool
     exitcode: _Number | None = None
     signal: _Number = 0
@@ -98,7 +98,7 @@ class Interface(Record):
     """Bytes since the guest started."""
 
 
-class Ended(Record):
+class ExecResult(Record):
     """The exit code and output of a program run in the guest."""
 
     exit_code: int
@@ -114,42 +114,42 @@ class GuestAgent:
     def __init__(self, path: Path, name: str) -> None:
         self._path = path
         self._name = name
-        self._turn = trio.Lock()
+        self._lock = trio.Lock()
 
-    async def answers(self, within: float = DEADLINE) -> bool:
+    async def ping(self, within: float = TIMEOUT_SECONDS) -> bool:
         """Return whether the guest agent responds."""
         try:
-            async with self._conversation(within):
+            async with self._session(within):
                 return True
         except VmUnresponsiveError:
             return False
 
-    async def call(self, command: str, within: float = DEADLINE, **arguments: Any) -> Any:
+    async def call(self, command: str, within: float = TIMEOUT_SECONDS, **arguments: Any) -> Any:
         """Send one command to the agent and return its result, which the caller must validate.
 
         Raises VmUnresponsiveError if the agent is absent or times out, and VmError if it refuses.
         """
-        async with self._conversation(within) as conversation:
-            return await conversation.ask(command, arguments)
+        async with self._session(within) as conversation:
+            return await conversation.request(command, arguments)
 
     @asynccontextmanager
     async def reserved(self) -> AsyncIterator[GuestAgent]:
         """Lock the guest agent during the block, and yield the client to use inside it."""
-        async with self._turn:
+        async with self._lock:
             yield GuestAgent(self._path, self._name)
 
     async def shut_down(self) -> None:
         """Ask the guest to power off. On success the agent sends no response."""
-        async with self._conversation(DEADLINE) as conversation:
-            await conversation.tell("guest-shutdown", {"mode": "powerdown"})
+        async with self._session(TIMEOUT_SECONDS) as conversation:
+            await conversation.send("guest-shutdown", {"mode": "powerdown"})
 
     async def set_clock(self) -> None:
         """Set the guest's clock to the host's. Raises as :meth:`call`."""
-        async with self._conversation(DEADLINE) as conversation:
+        async with self._session(TIMEOUT_SECONDS) as conversation:
             # Read only now: the wait for the agent may have been long.
-            await conversation.ask("guest-set-time", {"time": time.time_ns()})
+            await conversation.request("guest-set-time", {"time": time.time_ns()})
 
-    async def run(self, command: Sequence[str], data: bytes | None, within: float) -> Ended:
+    async def run(self, command: Sequence[str], data: bytes | None, within: float) -> ExecResult:
         """Run a program in the guest and return its exit code and output.
 
         Raises:
@@ -159,7 +159,7 @@ class GuestAgent:
         """
         pid = await self._spawn(command, data, within)
         with trio.move_on_after(within):
-            ended = self._validated(_result, await self._exit_status(command[0], pid))
+            ended = self._validated(_exec_result, await self._wait_for_exit(command[0], pid))
             if ended.truncated:
                 raise VmOutputError(
                     f"the output of {command[0]} in {self._name} is too large",
@@ -185,7 +185,7 @@ class GuestAgent:
         with trio.move_on_after(max(within, STALL_SECONDS)):
             while True:
                 try:
-                    answer = await self._transfer("guest-exec", arguments, MAX_ANSWER_BYTES)
+                    answer = await self._transfer("guest-exec", arguments, MAX_RESPONSE_BYTES)
                     return self._validated(_ExecStarted.model_validate, answer).pid
                 except VmUnresponsiveError:
                     raise
@@ -203,7 +203,7 @@ class GuestAgent:
             remedy="raise --timeout",
         )
 
-    async def _exit_status(self, program: str, pid: int) -> _ExecStatus:
+    async def _wait_for_exit(self, program: str, pid: int) -> _ExecStatus:
         pause_seconds = 0.01
         while True:
             try:
@@ -230,8 +230,8 @@ class GuestAgent:
 
     async def _transfer(self, command: str, arguments: JsonObject, max_bytes: int) -> Any:
         """Run an agent command that times out only when stalled: results are delivered only once."""
-        async with self._conversation(DEADLINE, patient=True) as conversation:
-            return await conversation.ask(command, arguments, max_bytes)
+        async with self._session(TIMEOUT_SECONDS, stall_only=True) as conversation:
+            return await conversation.request(command, arguments, max_bytes)
 
     async def interfaces(self) -> list[Interface]:
         """Return the guest's network interfaces, except loopback."""
@@ -242,7 +242,7 @@ class GuestAgent:
             addresses = [address.text for address in nic.addresses]
             if "127.0.0.1" in addresses or nic.name == "lo":
                 continue
-            routed = [text for text in addresses if _is_routed(text)][:room]
+            routed = [text for text in addresses if _is_routable(text)][:room]
             room -= len(routed)
             counted = nic.statistics
             found.append(Interface(nic.name, tuple(routed), counted.rx_bytes, counted.tx_bytes))
@@ -252,9 +252,9 @@ class GuestAgent:
         try:
             return read(answer)
         except ValueError as exc:
-            raise self._invalid_answer() from exc
+            raise self._invalid_response() from exc
 
-    def _invalid_answer(self) -> VmUnresponsiveError:
+    def _invalid_response(self) -> VmUnresponsiveError:
         return VmUnresponsiveError(
             f"the guest agent of {self._name} sent an invalid response",
             why="the program on the agent's port does not follow the protocol of qemu-guest-agent",
@@ -262,23 +262,21 @@ class GuestAgent:
         )
 
     @asynccontextmanager
-    async def _conversation(
-        self, within: float, *, patient: bool = False
-    ) -> AsyncIterator[_Conversation]:
+    async def _session(self, within: float, *, stall_only: bool = False) -> AsyncIterator[_Session]:
         """Open a guest agent session. With *stall_only*, *within* limits only the handshake."""
         stream: trio.SocketStream | None = None
         try:
-            with trio.fail_after(math.inf if patient else within) as scope:
-                async with self._turn:
+            with trio.fail_after(math.inf if stall_only else within) as scope:
+                async with self._lock:
                     scope.deadline = min(scope.deadline, trio.current_time() + within)
                     stream = await connect(self._path)
-                    conversation = _Conversation(stream)
+                    conversation = _Session(stream)
                     await conversation.synchronise()
-                    if patient:
+                    if stall_only:
                         conversation.extend_while_active(scope)
                     yield conversation
         except ValueError as exc:
-            raise self._invalid_answer() from exc
+            raise self._invalid_response() from exc
         except (trio.TooSlowError, trio.BrokenResourceError, OSError) as exc:
             raise VmUnresponsiveError(
                 f"the guest agent of {self._name} is not responding",
@@ -290,7 +288,7 @@ class GuestAgent:
                 stream.socket.close()
 
 
-class _Conversation:
+class _Session:
     def __init__(self, stream: trio.SocketStream) -> None:
         self._stream = stream
         self._rest = b""
@@ -298,9 +296,9 @@ class _Conversation:
 
     def extend_while_active(self, scope: trio.CancelScope) -> None:
         self._scope = scope
-        self._progressed()
+        self._extend_deadline()
 
-    def _progressed(self) -> None:
+    def _extend_deadline(self) -> None:
         if self._scope is not None:
             self._scope.deadline = trio.current_time() + STALL_SECONDS
 
@@ -308,22 +306,24 @@ class _Conversation:
         """Discard any unread responses from an earlier session."""
         number = secrets.randbelow(2**31)
         # 0xFF makes the agent drop a partial command, and precedes its response to this one.
-        await self._stream.send_all(b"\xff" + _message("guest-sync-delimited", {"id": number}))
+        await self._stream.send_all(
+            b"\xff" + _encode_command("guest-sync-delimited", {"id": number})
+        )
         room_bytes = MAX_RESULT_BYTES
         for _ in range(MAX_STALE_LINES):
-            line, length = await self._line(room_bytes, keep_bytes=MAX_SYNC_BYTES)
+            line, length = await self._read_line(room_bytes, keep_bytes=MAX_SYNC_BYTES)
             room_bytes -= length
             with suppress(ValueError):
-                if _parse(line.rpartition(b"\xff")[2]).get("return") == number:
+                if _parse_response(line.rpartition(b"\xff")[2]).get("return") == number:
                     return
         raise ValueError("no response to the handshake")
 
-    async def ask(
-        self, command: str, arguments: JsonObject, max_bytes: int = MAX_ANSWER_BYTES
+    async def request(
+        self, command: str, arguments: JsonObject, max_bytes: int = MAX_RESPONSE_BYTES
     ) -> Any:
-        await self.tell(command, arguments)
-        line, _ = await self._line(max_bytes)
-        match _parse(line):
+        await self.send(command, arguments)
+        line, _ = await self._read_line(max_bytes)
+        match _parse_response(line):
             case {"error": {"desc": str(reason)}}:
                 # It reaches logs and terminals.
                 shown = (one if one.isprintable() else " " for one in reason[:MAX_ERROR_CHARACTERS])
@@ -332,13 +332,13 @@ class _Conversation:
                 return result
         raise ValueError("the response has neither a result nor an error")
 
-    async def tell(self, command: str, arguments: JsonObject) -> None:
-        message = memoryview(_message(command, arguments))
-        for offset in range(0, len(message), PIECE_BYTES):
-            await self._stream.send_all(message[offset : offset + PIECE_BYTES])
-            self._progressed()
+    async def send(self, command: str, arguments: JsonObject) -> None:
+        message = memoryview(_encode_command(command, arguments))
+        for offset in range(0, len(message), CHUNK_BYTES):
+            await self._stream.send_all(message[offset : offset + CHUNK_BYTES])
+            self._extend_deadline()
 
-    async def _line(self, max_bytes: int, keep_bytes: int = 0) -> tuple[bytes, int]:
+    async def _read_line(self, max_bytes: int, keep_bytes: int = 0) -> tuple[bytes, int]:
         """Return the next line, or only its last *keep_bytes*, and its full length."""
         line, length = bytearray(), 0
         while True:
@@ -351,10 +351,10 @@ class _Conversation:
                 del line[:-keep_bytes]
             if newline:
                 return bytes(line), length
-            self._rest = bytes(await self._stream.receive_some(PIECE_BYTES))
+            self._rest = bytes(await self._stream.receive_some(CHUNK_BYTES))
             if not self._rest:
                 raise trio.BrokenResourceError("the guest agent port was closed")
-            self._progressed()
+            self._extend_deadline()
 
 
 def _is_frozen(refusal: VmError) -> bool:
@@ -362,7 +362,7 @@ def _is_frozen(refusal: VmError) -> bool:
     return "frozen state" in refusal.why
 
 
-def _is_routed(text: str) -> bool:
+def _is_routable(text: str) -> bool:
     """Return whether a guest's address is routable; the node must never connect to itself."""
     try:
         address = ipaddress.ip_address(text)
@@ -378,11 +378,11 @@ def _is_routed(text: str) -> bool:
     )
 
 
-def _message(command: str, arguments: JsonObject) -> bytes:
+def _encode_command(command: str, arguments: JsonObject) -> bytes:
     return json.dumps({"execute": command, "arguments": arguments}).encode() + b"\n"
 
 
-def _parse(line: bytes) -> JsonObject:
+def _parse_response(line: bytes) -> JsonObject:
     """Parse a response. Raises ValueError unless it is a JSON object of reasonable size."""
     if sum(map(line.count, (b",", b"[", b"{"))) > MAX_JSON_VALUES:
         raise ValueError("the response has too many values")
@@ -395,12 +395,12 @@ def _parse(line: bytes) -> JsonObject:
     return answer
 
 
-def _result(status: _ExecStatus) -> Ended:
+def _exec_result(status: _ExecStatus) -> ExecResult:
     """Decode the status of a finished guest command. Raises ValueError for invalid base64."""
     output = base64.b64decode(status.stdout, validate=True)
     errors = base64.b64decode(status.stderr, validate=True)
     flagged = status.stdout_truncated or status.stderr_truncated
-    return Ended(
+    return ExecResult(
         # Killed by a signal: use the shell's convention.
         128 + status.signal if status.exitcode is None else status.exitcode,
         output,

@@ -14,10 +14,10 @@ from novacron.vm.qemu.cpu_models import read_model_names
 
 PROGRAM = "qemu-system-x86_64"
 PACKAGE = "qemu-system-x86"
-OLDEST = (6, 2)
+MIN_QEMU_VERSION = (6, 2)
 """Ubuntu 22.04's."""
-DEADLINE = 20.0
-FIRMWARE = (
+TIMEOUT_SECONDS = 20.0
+UEFI_FILES = (
     ("/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_VARS_4M.fd"),
     ("/usr/share/OVMF/OVMF_CODE.fd", "/usr/share/OVMF/OVMF_VARS.fd"),
     ("/usr/share/edk2/ovmf/OVMF_CODE.fd", "/usr/share/edk2/ovmf/OVMF_VARS.fd"),
@@ -36,21 +36,21 @@ class Qemu(Record):
     """All versioned ``pc`` machine types."""
 
 
-class Installed:
+class QemuLocator:
     """Finds the QEMU binary and caches its details until it is replaced."""
 
     def __init__(self, configured: str | None) -> None:
         self._configured = configured
         self._known: Qemu | None = None
         self._stamp: tuple[int, int] | None = None
-        self._turn = trio.Lock()
+        self._lock = trio.Lock()
         self._cpu_models: dict[Qemu, tuple[str, ...]] = {}
 
     async def cpu_models(self) -> tuple[str, ...]:
         """Return the names of QEMU's CPU models. Raises as :meth:`get`."""
         qemu = await self.get()
         if qemu not in self._cpu_models:
-            self._cpu_models = {qemu: read_model_names(await _output(qemu.path, "-cpu", "help"))}
+            self._cpu_models = {qemu: read_model_names(await _run_qemu(qemu.path, "-cpu", "help"))}
         return self._cpu_models[qemu]
 
     async def get(self) -> Qemu:
@@ -62,7 +62,7 @@ class Installed:
                 why=f"{PROGRAM} was not found",
                 remedy=f"on Debian and Ubuntu: apt install {PACKAGE} qemu-utils",
             )
-        async with self._turn:
+        async with self._lock:
             try:
                 status = os.stat(path)
             except OSError as exc:
@@ -74,42 +74,44 @@ class Installed:
                 ) from exc
             stamp = (status.st_mtime_ns, status.st_ino)
             if self._known is None or stamp != self._stamp:
-                self._known, self._stamp = await _ask(path), stamp
+                self._known, self._stamp = await _inspect_qemu(path), stamp
             return self._known
 
 
-async def _ask(path: str) -> Qemu:
-    text = await _output(path, "-version")
+async def _inspect_qemu(path: str) -> Qemu:
+    text = await _run_qemu(path, "-version")
     found = re.search(r"version (\d+)\.(\d+)[.\d]*", text)
     if found is None:
-        raise _unusable(path, "cannot determine the QEMU version")
+        raise _unusable_error(path, "cannot determine the QEMU version")
     version = int(found[1]), int(found[2])
-    if version < OLDEST:
-        raise _unusable(path, f"{found[0]} is too old; {OLDEST[0]}.{OLDEST[1]} is required")
-    listed = await _output(path, "-machine", "help")
+    if version < MIN_QEMU_VERSION:
+        raise _unusable_error(
+            path, f"{found[0]} is too old; {MIN_QEMU_VERSION[0]}.{MIN_QEMU_VERSION[1]} is required"
+        )
+    listed = await _run_qemu(path, "-machine", "help")
     newest = re.search(r"^pc\s.*alias of (pc-i440fx-\S+?)\)", listed, re.M)
     if newest is None:
-        raise _unusable(path, "the machine type pc is not supported")
+        raise _unusable_error(path, "the machine type pc is not supported")
     types = tuple(re.findall(r"^pc-i440fx-\S+", listed, re.M))
     return Qemu(path, version, found[0].removeprefix("version "), newest[1], types)
 
 
-async def _output(path: str, *arguments: str) -> str:
+async def _run_qemu(path: str, *arguments: str) -> str:
     try:
-        with trio.fail_after(DEADLINE):
+        with trio.fail_after(TIMEOUT_SECONDS):
             done = await trio.run_process(
                 [path, *arguments], capture_stdout=True, capture_stderr=True, check=False
             )
     except trio.TooSlowError:
-        raise _unusable(path, f"timed out after {DEADLINE:g} s") from None
+        raise _unusable_error(path, f"timed out after {TIMEOUT_SECONDS:g} s") from None
     except OSError as exc:
-        raise _unusable(path, exc.strerror or str(exc)) from exc
+        raise _unusable_error(path, exc.strerror or str(exc)) from exc
     if done.returncode:
-        raise _unusable(path, done.stderr.decode(errors="replace").strip()[:300])
+        raise _unusable_error(path, done.stderr.decode(errors="replace").strip()[:300])
     return done.stdout.decode(errors="replace")
 
 
-def _unusable(path: str, why: str) -> VmUnavailableError:
+def _unusable_error(path: str, why: str) -> VmUnavailableError:
     return VmUnavailableError(
         f"cannot use QEMU at {path}",
         why=why,
@@ -118,13 +120,13 @@ def _unusable(path: str, why: str) -> VmUnavailableError:
     )
 
 
-def firmware() -> tuple[str, str]:
+def find_uefi_files() -> tuple[str, str]:
     """Return the paths of the UEFI code and variables template. Raises VmUnavailableError."""
-    for code, variables in FIRMWARE:
+    for code, variables in UEFI_FILES:
         if os.path.exists(code) and os.path.exists(variables):
             return code, variables
     raise VmUnavailableError(
         "UEFI firmware is not installed on this host",
-        why=f"{FIRMWARE[0][0]} does not exist",
+        why=f"{UEFI_FILES[0][0]} does not exist",
         remedy="on Debian and Ubuntu: apt install ovmf; or omit --uefi",
     )

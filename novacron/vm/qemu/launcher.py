@@ -33,21 +33,21 @@ from novacron.vm.errors import (
     VmUnavailableError,
     VmUnresponsiveError,
 )
-from novacron.vm.qemu.access import Group, user_for
-from novacron.vm.qemu.processes import Process, is_visible, wait_ended
+from novacron.vm.qemu.access import QemuGroup, choose_qemu_user
+from novacron.vm.qemu.processes import Process, is_visible, wait_for_exit
 
 PROGRAM = Path(__file__).parents[1] / "novacron-launcher"
 UNIT = "novacron-launcher.service"
 
-DEADLINE = 30.0
+REQUEST_TIMEOUT_SECONDS = 30.0
 KILL_SECONDS = 1.0
 """How long a cancelled caller waits for the launcher to kill its program."""
-LINGER = 10
+LINGER_SECONDS = 10
 """How long a launcher started by the node stays up without clients or processes."""
-LONGEST_REQUEST = 131072
-LONGEST_ANSWER = 262144
-WATCHED_AT_ONCE = 1000
-LOG_BYTES = 2 * 1024**2
+MAX_REQUEST_BYTES = 131072
+MAX_RESPONSE_BYTES = 262144
+MAX_IDS_PER_REQUEST = 1000
+MAX_LOG_BYTES = 2 * 1024**2
 """A larger log is rotated, replacing the previous one."""
 
 
@@ -107,7 +107,7 @@ class Launcher:
     def __init__(self, settings: VmSettings, data: DataDirectory) -> None:
         self._settings = settings
         self._data = data
-        self._own = settings.launcher is None
+        self._self_managed = settings.launcher is None
         self.socket = Path(settings.launcher or data.root / "vm" / "launcher.sock")
         self._turn = trio.Lock()
 
@@ -116,11 +116,11 @@ class Launcher:
         version, _ = await self.hello()
         if version < await self.installed_version():
             # A launcher under a service manager knows its own binary, and may reject another.
-            await self._ask("upgrade", *([str(PROGRAM)] if self._own else []))
+            await self._request("upgrade", *([str(PROGRAM)] if self._self_managed else []))
 
     async def hello(self) -> tuple[int, int]:
         """Return the running launcher's version and the uid that it runs QEMU as."""
-        answer, _ = await self._ask("hello")
+        answer, _ = await self._request("hello")
         return int(answer[0]), int(answer[2])
 
     async def installed_version(self) -> int:
@@ -128,7 +128,7 @@ class Launcher:
 
     async def check_visible(self) -> None:
         """Raise VmUnavailableError if /proc hides the launcher's processes: VMs would seem stopped."""
-        answer, _ = await self._ask("hello")
+        answer, _ = await self._request("hello")
         if not is_visible(int(answer[1])):
             raise VmUnavailableError(
                 "the node cannot see the processes of its VMs",
@@ -143,43 +143,43 @@ class Launcher:
         If the caller is cancelled, it may still have started: see :meth:`children`. Raises
         VmConflictError if the id is in use, and VmUnavailableError if the start fails.
         """
-        await self.admit(*launch.read_write, launch.directory)
-        await self.admit(*launch.read_only, write=False)
+        await self.grant_access(*launch.read_write, launch.directory)
+        await self.grant_access(*launch.read_only, write=False)
         log = await trio.to_thread.run_sync(_open_log, launch.log or os.devnull)
         try:
             return await self.start_with_output(launch, log)
         finally:
             os.close(log)
 
-    async def admit(self, *paths: str, write: bool = True) -> None:
+    async def grant_access(self, *paths: str, write: bool = True) -> None:
         """Give QEMU's user access to *paths*. Raises VmUnavailableError if a parent denies it."""
-        answer, _ = await self._ask("hello")
-        user, group = int(answer[2]), Group(int(answer[3]), self._data.root)
+        answer, _ = await self._request("hello")
+        user, group = int(answer[2]), QemuGroup(int(answer[3]), self._data.root)
         if user != os.geteuid():
             for path in paths:
-                await trio.to_thread.run_sync(partial(group.admit, path, write=write))
+                await trio.to_thread.run_sync(partial(group.grant_access, path, write=write))
 
-    async def output(self, *argv: str, descriptors: tuple[int, ...] = ()) -> str:
+    async def run_and_capture(self, *argv: str, descriptors: tuple[int, ...] = ()) -> str:
         """Run a short program with QEMU's privileges and return its output.
 
         It gets *descriptors* as 4, 5, …, and is killed on cancellation. Raises VmUnavailableError.
         """
-        said = memfd_create("output")
+        capture = memfd_create("output")
         try:
             # The launcher automatically forgets ids with this prefix.
             id = f"output-{uuid.uuid4()}"
             child = await self.start_with_output(
-                Launch(id, argv, "/", descriptors=descriptors), said
+                Launch(id, argv, "/", descriptors=descriptors), capture
             )
             try:
-                await wait_ended(child.pid, child.started)
+                await wait_for_exit(child.pid, child.started)
             except trio.Cancelled:
                 with trio.move_on_after(KILL_SECONDS, shield=True), contextlib.suppress(VmError):
                     await self.kill(id, signal.SIGKILL)
                 raise
-            return os.pread(said, LONGEST_ANSWER, 0).decode(errors="replace")
+            return os.pread(capture, MAX_RESPONSE_BYTES, 0).decode(errors="replace")
         finally:
-            os.close(said)
+            os.close(capture)
 
     async def start_with_output(self, launch: Launch, log: int) -> Child:
         """Start a program with its output on descriptor *log*, without granting file access."""
@@ -193,28 +193,28 @@ class Launcher:
         if launch.bound:
             fields.append("bound=1")
         if launch.deadline is not None:
-            fields.append(f"deadline={_milliseconds(launch.deadline)}")
+            fields.append(f"deadline={_deadline_ms(launch.deadline)}")
         fields += [f"rw={path}" for path in launch.read_write]
         fields += [f"ro={path}" for path in launch.read_only]
-        answer, _ = await self._ask(
+        answer, _ = await self._request(
             "start", *fields, "--", *launch.argv, descriptors=(log, *launch.descriptors)
         )
-        return _children(answer)[0]
+        return _parse_children(answer)[0]
 
     async def children(self) -> list[Child]:
         """Return the launcher's processes, including exited ones not yet forgotten, oldest first."""
         found: list[Child] = []
         last = "0"
         while True:
-            answer, _ = await self._ask("list", last)
+            answer, _ = await self._request("list", last)
             if not answer:
                 return found
-            found += _children(answer)
+            found += _parse_children(answer)
             last = answer[-7]
 
     async def forget(self, id: str) -> None:
         """Drop an exited process's record. Raises VmNotFoundError; VmConflictError if alive."""
-        await self._ask("forget", id)
+        await self._request("forget", id)
 
     async def kill(self, id: str, number: int, process: Process | None = None) -> None:
         """Signal a process through the launcher. Raises VmNotFoundError if it is not running.
@@ -222,53 +222,53 @@ class Launcher:
         With *process*, this also reaches a process that an earlier launcher started.
         """
         known = () if process is None else (str(process.pid), str(process.started))
-        await self._ask("kill", id, str(int(number)), *known)
+        await self._request("kill", id, str(int(number)), *known)
 
-    async def watch(self, ids: Sequence[str], deadline: float | None) -> set[str]:
+    async def set_watchdog(self, ids: Sequence[str], deadline: float | None) -> set[str]:
         """Arm the watchdog to freeze these processes at *deadline* (CLOCK_BOOTTIME seconds).
 
         Renewing it resumes a frozen process; None disarms it. Returns the ids that it applies to,
         which are running and were started as ``bound``.
         """
         found: set[str] = set()
-        for first in range(0, len(ids), WATCHED_AT_ONCE):
-            some = ids[first : first + WATCHED_AT_ONCE]
-            answer, _ = await self._ask("watch", str(_milliseconds(deadline)), *some)
+        for first in range(0, len(ids), MAX_IDS_PER_REQUEST):
+            some = ids[first : first + MAX_IDS_PER_REQUEST]
+            answer, _ = await self._request("watch", str(_deadline_ms(deadline)), *some)
             found.update(answer)
         return found
 
-    async def memory(self, id: str) -> int:
+    async def open_memory(self, id: str) -> int:
         """Return a descriptor for a VM's RAM, which the caller closes. Raises VmNotFoundError."""
-        _, descriptors = await self._ask("memory", id)
+        _, descriptors = await self._request("memory", id)
         return descriptors[0]
 
     async def upgrade(self) -> None:
         """Make the launcher re-execute its binary, to pick up a new version."""
-        await self._ask("upgrade")
+        await self._request("upgrade")
 
-    async def _ask(
+    async def _request(
         self, request: str, *fields: str, descriptors: Sequence[int] = ()
     ) -> tuple[list[str], list[int]]:
         packet = "\0".join((request, *fields)).encode("utf-8", "surrogateescape")
-        if len(packet) > LONGEST_REQUEST:
+        if len(packet) > MAX_REQUEST_BYTES:
             raise VmInvalidError(
                 f"cannot send the {request} request to the VM launcher",
-                why=f"the request is {len(packet)} bytes; the limit is {LONGEST_REQUEST}",
+                why=f"the request is {len(packet)} bytes; the limit is {MAX_REQUEST_BYTES}",
                 remedy="shorten the kernel command line",
             )
         try:
-            with trio.fail_after(DEADLINE):
+            with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
                 while True:
                     try:
                         answer, received = await self._exchange(packet, descriptors)
                         break
                     except (FileNotFoundError, ConnectionRefusedError, ConnectionResetError) as exc:
                         # A reset means that the request was never read, so retrying is safe.
-                        await self._revive(exc)
+                        await self._start_or_wait(exc)
         except trio.TooSlowError:
             raise VmUnresponsiveError(
                 f"the VM launcher did not respond to {request}",
-                why=f"timed out after {DEADLINE:g} s",
+                why=f"timed out after {REQUEST_TIMEOUT_SECONDS:g} s",
             ) from None
         except OSError as exc:
             raise VmUnavailableError(
@@ -277,10 +277,10 @@ class Launcher:
                 remedy="pass the node's user to the launcher's --allow"
                 if exc.errno in (errno.EACCES, errno.EPERM)
                 else "",
-                key="" if self._own else "vm.launcher",
+                key="" if self._self_managed else "vm.launcher",
             ) from exc
         if answer[0] != "ok":
-            _refused(request, fields, answer)
+            _raise_error(request, fields, answer)
         return answer[1:], received
 
     async def _exchange(
@@ -307,9 +307,9 @@ class Launcher:
             received.frombytes(data)
         return answer.decode("utf-8", "surrogateescape").split("\0"), list(received)
 
-    async def _revive(self, cause: OSError) -> None:
+    async def _start_or_wait(self, cause: OSError) -> None:
         """Start a launcher, or wait for the one that a service manager restarts."""
-        if not self._own:
+        if not self._self_managed:
             if isinstance(cause, FileNotFoundError) and not self.socket.parent.is_dir():
                 raise VmUnavailableError(
                     "the VM launcher is not running",
@@ -322,10 +322,15 @@ class Launcher:
         async with self._turn:
             directory = self.socket.parent
             make_directory(directory, 0o711)
-            user = await trio.to_thread.run_sync(user_for, self._settings, self._data.root)
+            user = await trio.to_thread.run_sync(choose_qemu_user, self._settings, self._data.root)
             log = await trio.to_thread.run_sync(_open_log, str(directory / "launcher.log"))
             try:
-                options = ["--detach", "--linger", str(LINGER), *(["--user", user] if user else [])]
+                options = [
+                    "--detach",
+                    "--linger",
+                    str(LINGER_SECONDS),
+                    *(["--user", user] if user else []),
+                ]
                 await self._run("serve", *options, self.socket.name, log=log)
             finally:
                 os.close(log)
@@ -362,19 +367,19 @@ class Launcher:
 async def _receive(connection: trio.socket.SocketType) -> tuple[bytes, list[Any]]:
     """Receive a response and its ancillary data; empty at EOF."""
     answer, control, _, _ = await connection.recvmsg(
-        LONGEST_ANSWER, socket.CMSG_SPACE(4), socket.MSG_CMSG_CLOEXEC
+        MAX_RESPONSE_BYTES, socket.CMSG_SPACE(4), socket.MSG_CMSG_CLOEXEC
     )
     return answer, control
 
 
-def _children(fields: Sequence[str]) -> list[Child]:
+def _parse_children(fields: Sequence[str]) -> list[Child]:
     return [
         Child(id, int(pid), int(started), ended == "1", status, limited == "1")
         for _, id, pid, started, ended, status, limited in zip(*[iter(fields)] * 7, strict=True)
     ]
 
 
-def _milliseconds(deadline: float | None) -> int:
+def _deadline_ms(deadline: float | None) -> int:
     """Convert a deadline to milliseconds, rounding down; 0 means none."""
     return 0 if deadline is None else max(1, int(deadline * 1000))
 
@@ -382,24 +387,24 @@ def _milliseconds(deadline: float | None) -> int:
 def _open_log(path: str) -> int:
     """Open a log for appending, rotating it first if it is too large. Blocks."""
     log = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    if os.fstat(log).st_size <= LOG_BYTES:
+    if os.fstat(log).st_size <= MAX_LOG_BYTES:
         return log
     os.close(log)
     os.replace(path, f"{path}.1")
     return _open_log(path)
 
 
-ANSWERS: dict[str, type[VmError]] = {
+ERROR_TYPES: dict[str, type[VmError]] = {
     "exists": VmConflictError,
     "unknown": VmNotFoundError,
     "invalid": VmInvalidError,
 }
 
 
-def _refused(request: str, fields: Sequence[str], answer: Sequence[str]) -> NoReturn:
+def _raise_error(request: str, fields: Sequence[str], answer: Sequence[str]) -> NoReturn:
     kind, why = answer[1], answer[2]
     subject = f" {fields[0]}" if fields and request != "list" else ""
-    raise ANSWERS.get(kind, VmUnavailableError)(
+    raise ERROR_TYPES.get(kind, VmUnavailableError)(
         f"the VM launcher refused to {request}{subject}",
         why=why,
         remedy="pass the node's user to the launcher's --allow" if kind == "denied" else "",

@@ -9,10 +9,10 @@ import re
 from collections.abc import Collection, Iterable
 
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.qemu.installation import OLDEST, Qemu
+from novacron.vm.qemu.installation import MIN_QEMU_VERSION, Qemu
 from novacron.vm.spec import Hardware
 
-BASELINE = f"pc-i440fx-{OLDEST[0]}.{OLDEST[1]}"
+BASELINE = f"pc-i440fx-{MIN_QEMU_VERSION[0]}.{MIN_QEMU_VERSION[1]}"
 """The newest type that every supported QEMU has."""
 
 
@@ -31,7 +31,7 @@ def bootable_machine_type(qemu: Qemu, wanted: str) -> str:
     version = _version(wanted)
     if not version:
         return qemu.machine_type
-    later = [one for one in qemu.machine_types if _version(one) >= max(version, OLDEST)]
+    later = [one for one in qemu.machine_types if _version(one) >= max(version, MIN_QEMU_VERSION)]
     return min(later, key=_version, default=qemu.machine_type)
 
 

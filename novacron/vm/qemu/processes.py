@@ -18,16 +18,16 @@ from novacron.system_calls import pidfd_open
 class Process(Record):
     """A running QEMU."""
 
-    machine: str
+    vm_id: str
     """The UUID on its command line."""
     pid: int
     started: int
     """Clock ticks since boot."""
 
 
-async def running() -> list[Process]:
+async def list_running() -> list[Process]:
     """Return every running QEMU with a UUID on its command line, whoever started it."""
-    return await trio.to_thread.run_sync(_running)
+    return await trio.to_thread.run_sync(_scan_proc)
 
 
 def start_time(pid: int) -> int | None:
@@ -63,7 +63,7 @@ def is_running(pid: int, started: int) -> bool:
     return start_time(pid) == started
 
 
-async def wait_ended(pid: int, started: int) -> None:
+async def wait_for_exit(pid: int, started: int) -> None:
     """Wait for a process to exit, even if it is not our child."""
     try:
         descriptor = pidfd_open(pid)
@@ -80,7 +80,7 @@ async def wait_ended(pid: int, started: int) -> None:
         os.close(descriptor)
 
 
-def _running() -> list[Process]:
+def _scan_proc() -> list[Process]:
     """Scan /proc for QEMU processes. Blocks: a host may have thousands of processes."""
     found = []
     for entry in os.listdir("/proc"):

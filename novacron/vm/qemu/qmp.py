@@ -16,10 +16,10 @@ from novacron.unix_sockets import connect
 from novacron.vm.errors import VmError, VmUnresponsiveError
 from novacron.vm.qemu.activity import wait_while_active
 
-DEADLINE = 5.0
+TIMEOUT_SECONDS = 5.0
 """Per command. A healthy QEMU responds in milliseconds, or tenths of a second on a busy host."""
-LONGEST_LINE = 16 * 1024 * 1024
-PIECE = 65536
+MAX_LINE_BYTES = 16 * 1024 * 1024
+CHUNK_BYTES = 65536
 MAX_ERROR_CHARACTERS = 2000
 UNSOLICITED_PER_SECOND = 1000
 """Limits messages other than replies: a guest can cause events at will, as with a failing disk."""
@@ -52,7 +52,10 @@ class Monitor:
 
     @classmethod
     async def open(
-        cls, path: Path, on_event: Callable[[str, JsonObject], None], within: float = DEADLINE
+        cls,
+        path: Path,
+        on_event: Callable[[str, JsonObject], None],
+        within: float = TIMEOUT_SECONDS,
     ) -> Monitor:
         """Connect to the QMP socket *path* and negotiate capabilities.
 
@@ -64,11 +67,11 @@ class Monitor:
         monitor = cls(stream, on_event)
         try:
             with trio.fail_after(within):
-                greeting, rest = await _first_line(stream)
-                if "QMP" not in _parse(greeting):
+                greeting, rest = await _read_line(stream)
+                if "QMP" not in _parse_message(greeting):
                     raise ValueError("no QMP greeting")
                 await stream.send_all(b'{"execute":"qmp_capabilities"}\n')
-                _, rest = await _first_line(stream, rest)
+                _, rest = await _read_line(stream, rest)
         except trio.TooSlowError:
             monitor.close()
             raise VmUnresponsiveError(
@@ -90,7 +93,7 @@ class Monitor:
         command: str,
         arguments: Mapping[str, Any] | None = None,
         *,
-        within: float = DEADLINE,
+        within: float = TIMEOUT_SECONDS,
         descriptor: int | None = None,
         pid: int | None = None,
         followed_by: str = "",
@@ -127,11 +130,11 @@ class Monitor:
                 f"QEMU did not respond to {command}", why=f"timed out after {waited_seconds:g} s"
             ) from None
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as exc:
-            raise _gone(command) from exc
+            raise _closed_error(command) from exc
         finally:
             del self._waiting[number]
         if reply.message is None:
-            raise _gone(command)
+            raise _closed_error(command)
         match reply.message:
             case {"error": {"class": str(kind), "desc": str(text)}}:
                 raise QmpError(command, kind[:MAX_ERROR_CHARACTERS], text[:MAX_ERROR_CHARACTERS])
@@ -145,8 +148,8 @@ class Monitor:
         budget_spent_until = 0.0
         try:
             while True:
-                line, rest = await _first_line(self._stream, rest)
-                match message := _parse(line):
+                line, rest = await _read_line(self._stream, rest)
+                match message := _parse_message(line):
                     case {"event": str(name)} if isinstance(data := message.get("data", {}), dict):
                         self._on_event(name, data)
                     case {"id": int(number)} if (
@@ -195,7 +198,7 @@ class _Reply:
         self.message: JsonObject | None = None
 
 
-async def _first_line(stream: trio.SocketStream, rest: bytes = b"") -> tuple[bytes, bytes]:
+async def _read_line(stream: trio.SocketStream, rest: bytes = b"") -> tuple[bytes, bytes]:
     """Return the next line and the data after it.
 
     Raises trio.BrokenResourceError at EOF, and ValueError if the line is too long.
@@ -203,18 +206,18 @@ async def _first_line(stream: trio.SocketStream, rest: bytes = b"") -> tuple[byt
     pieces = [rest]
     length = len(rest)
     while b"\n" not in pieces[-1]:
-        piece = await stream.receive_some(PIECE)
+        piece = await stream.receive_some(CHUNK_BYTES)
         if not piece:
             raise trio.BrokenResourceError("QEMU closed its monitor")
         pieces.append(bytes(piece))
         length += len(piece)
-        if length > LONGEST_LINE:
-            raise ValueError(f"a QMP message exceeds {LONGEST_LINE} bytes")
+        if length > MAX_LINE_BYTES:
+            raise ValueError(f"a QMP message exceeds {MAX_LINE_BYTES} bytes")
     line, _, rest = b"".join(pieces).partition(b"\n")
     return line, rest
 
 
-def _parse(line: bytes) -> JsonObject:
+def _parse_message(line: bytes) -> JsonObject:
     """Parse a QMP message. Raises ValueError unless it is a JSON object."""
     try:
         message = json.loads(line)
@@ -225,5 +228,5 @@ def _parse(line: bytes) -> JsonObject:
     return message
 
 
-def _gone(command: str) -> VmUnresponsiveError:
+def _closed_error(command: str) -> VmUnresponsiveError:
     return VmUnresponsiveError(f"cannot send {command} to QEMU", why="the QMP connection closed")

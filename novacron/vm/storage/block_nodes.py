@@ -28,7 +28,7 @@ class RunningVm(Protocol):
         self, command: str, arguments: Mapping[str, Any] | None = None, **options: Any
     ) -> Any: ...
 
-    async def learn_disks(self) -> None: ...
+    async def refresh_disks(self) -> None: ...
 
 
 _files: WeakKeyDictionary[RunningVm, dict[str, str]] = WeakKeyDictionary()
@@ -45,7 +45,7 @@ def file_key(path: str | os.PathLike[str]) -> str:
     return os.path.normpath(path)
 
 
-def announce(guest: RunningVm, node: str, path: str) -> None:
+def register_node(guest: RunningVm, node: str, path: str) -> None:
     """Record the path of a new, uniquely named *node*, to spare :func:`open_files` a slow query."""
     _announced.setdefault(guest, {})[node] = path
 

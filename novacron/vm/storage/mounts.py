@@ -31,7 +31,7 @@ def mount_points() -> set[Path]:
     ``ReadWritePaths=``, even on an empty mount point.
     """
     mounts: dict[str, _Mount] = {}
-    for line in _lines(MOUNTINFO):
+    for line in _read_lines(MOUNTINFO):
         id, parent_id, device, root, point, *rest = line.split(" ")
         type = rest[rest.index("-") + 1]
         mounts[id] = _Mount(parent_id, device, _unescape(root), _unescape(point), type)
@@ -52,20 +52,20 @@ def missing_mount(directory: Path) -> tuple[Path, Path] | None:
     """Return a declared but unmounted mount point of *directory*, and the file declaring it."""
     real, mounted = Path(os.path.realpath(directory)), mount_points()
     above = {directory, *directory.parents, real, *real.parents} - {Path("/")}
-    for point, declared_in in _declared():
+    for point, declared_in in _declared_mounts():
         if point in above and Path(os.path.realpath(point)) not in mounted:
             return point, declared_in
     return None
 
 
-def _declared() -> Iterator[tuple[Path, Path]]:
-    for line in _lines(FSTAB):
+def _declared_mounts() -> Iterator[tuple[Path, Path]]:
+    for line in _read_lines(FSTAB):
         fields = line.split()
         if len(fields) >= 2 and not fields[0].startswith("#"):
             yield _unescape(fields[1]), FSTAB
     for directory in UNIT_DIRECTORIES:
         for unit in directory.glob("*.mount"):
-            for line in _lines(unit):
+            for line in _read_lines(unit):
                 if where := re.fullmatch(r"\s*Where\s*=\s*(.+?)\s*", line):
                     yield Path(where[1].replace("%%", "%")), unit
 
@@ -79,7 +79,7 @@ def _is_self_bind(mount: _Mount, parent: _Mount | None) -> bool:
     )
 
 
-def _lines(path: Path) -> list[str]:
+def _read_lines(path: Path) -> list[str]:
     with contextlib.suppress(OSError):
         return [line for line in path.read_text(errors="surrogateescape").split("\n") if line]
     return []

@@ -26,13 +26,13 @@ ZERO: Final = 2
 BITMAP: Final = "qemu:dirty-bitmap:"
 DIRTY: Final = 1
 """Flag of an extent in the context of a bitmap."""
-LONGEST: Final = GIB
+MAX_RANGE_BYTES: Final = GIB
 """For a request without a payload."""
-PATIENCE: Final = 120.0
+REQUEST_TIMEOUT_SECONDS: Final = 120.0
 FLUSH_SECONDS: Final = 3600.0
 """A flush waits for all that the page cache holds of the disk, which may be tens of GiB."""
-START_DEADLINE: Final = 30.0
-AGAIN: Final = 0.02
+START_TIMEOUT_SECONDS: Final = 30.0
+RETRY_SECONDS: Final = 0.02
 
 _GREETING: Final = struct.Struct(">8s8sH")
 _OPTION: Final = struct.Struct(">8sII")
@@ -65,53 +65,55 @@ class Export:
     async def open(cls, stream: trio.abc.Stream, name: str, context: str = ALLOCATION) -> Export:
         """Negotiate the NBD export *name*; :meth:`extents` reports on the metadata *context*."""
         export = cls(stream)
-        with trio.fail_after(PATIENCE):
+        with trio.fail_after(REQUEST_TIMEOUT_SECONDS):
             await receive_exactly(stream, _GREETING.size)
             await stream.send_all(_FIXED_NEWSTYLE.to_bytes(4))
-            await export._option(_STRUCTURED, b"")
-            await export._option(_SET_CONTEXT, _counted(name) + (1).to_bytes(4) + _counted(context))
-            await export._option(_GO, _counted(name) + bytes(2))
+            await export._send_option(_STRUCTURED, b"")
+            await export._send_option(
+                _SET_CONTEXT, _length_prefixed(name) + (1).to_bytes(4) + _length_prefixed(context)
+            )
+            await export._send_option(_GO, _length_prefixed(name) + bytes(2))
         return export
 
     async def read(self, offset: int, length: int) -> memoryview:
         # Before the data the server repeats the offset.
-        return memoryview(await self._ask(_READ, offset, length, flags=_UNFRAGMENTED))[8:]
+        return memoryview(await self._request(_READ, offset, length, flags=_UNFRAGMENTED))[8:]
 
     async def write(self, offset: int, data: bytes) -> None:
-        await self._ask(_WRITE, offset, len(data), data)
+        await self._request(_WRITE, offset, len(data), data)
 
     async def zero(self, offset: int, length: int) -> None:
-        await self._ask(_WRITE_ZEROES, offset, length)
+        await self._request(_WRITE_ZEROES, offset, length)
 
     async def flush(self) -> None:
-        await self._ask(_FLUSH, 0, 0)
+        await self._request(_FLUSH, 0, 0)
 
     async def extents(self, offset: int, length: int) -> list[Extent]:
         """Return the block status extents of a range of at most :data:`MAX_RANGE_BYTES`."""
         found = []
         end = offset + length
         while offset < end:
-            said = await self._ask(_BLOCK_STATUS, offset, end - offset)
-            for size, flags in struct.iter_unpack(">II", said[4:]):
+            payload = await self._request(_BLOCK_STATUS, offset, end - offset)
+            for size, flags in struct.iter_unpack(">II", payload[4:]):
                 found.append(Extent(offset, min(size, end - offset), flags))
                 offset += size
         return found
 
-    async def _option(self, option: int, data: bytes) -> None:
+    async def _send_option(self, option: int, data: bytes) -> None:
         await self._stream.send_all(_OPTION.pack(b"IHAVEOPT", option, len(data)) + data)
         kind = 0
         while kind != _ACKNOWLEDGED:
             head = await receive_exactly(self._stream, _OPTION_REPLY.size)
             _, _, kind, length = _OPTION_REPLY.unpack(head)
-            said = await receive_exactly(self._stream, length)
+            payload = await receive_exactly(self._stream, length)
             if kind & _REFUSED:
-                raise _refusal(said.decode(errors="replace"))
+                raise _server_error(payload.decode(errors="replace"))
 
-    async def _ask(
+    async def _request(
         self, command: int, offset: int, length: int, data: bytes = b"", flags: int = 0
     ) -> bytes:
         stream, found = self._stream, b""
-        with trio.fail_after(FLUSH_SECONDS if command == _FLUSH else PATIENCE):
+        with trio.fail_after(FLUSH_SECONDS if command == _FLUSH else REQUEST_TIMEOUT_SECONDS):
             head = _REQUEST.pack(_REQUEST_MAGIC, flags, command, 0, offset, length)
             await stream.send_all(head + data)
             while True:
@@ -119,22 +121,22 @@ class Export:
                 if magic == _SIMPLE_MAGIC:
                     # A simple reply has its errno where a structured chunk has its type.
                     if kind:
-                        raise _refusal(os.strerror(kind))
+                        raise _server_error(os.strerror(kind))
                     return found
                 size = int.from_bytes(await receive_exactly(stream, 4))
-                said = await receive_exactly(stream, size)
+                payload = await receive_exactly(stream, size)
                 if kind & _ERROR_CHUNK:
-                    raise _refusal(os.strerror(int.from_bytes(said[:4])))
-                found = said or found
+                    raise _server_error(os.strerror(int.from_bytes(payload[:4])))
+                found = payload or found
                 if marks & _LAST_CHUNK:
                     return found
 
 
-def _counted(text: str) -> bytes:
+def _length_prefixed(text: str) -> bytes:
     return len(text.encode()).to_bytes(4) + text.encode()
 
 
-def _refusal(why: str) -> VmError:
+def _server_error(why: str) -> VmError:
     return VmError("QEMU cannot read or write a disk", why=why, remedy="check the disk's pool")
 
 
@@ -151,20 +153,20 @@ async def receive_exactly(stream: trio.abc.ReceiveStream, count: int) -> bytes:
 
 
 @contextlib.asynccontextmanager
-async def opened(file: str, *options: str, what: str) -> AsyncIterator[Export]:
+async def open_qcow2(file: str, *options: str, what: str) -> AsyncIterator[Export]:
     """Open a qcow2 *file* through qemu-nbd. Writes that are not flushed may be lost."""
-    async with served(file, ["--format=qcow2", *options], what) as server:
+    async with serve_file(file, ["--format=qcow2", *options], what) as server:
         yield await Export.open(trio.SocketStream(trio.socket.from_stdlib_socket(server)), "")
 
 
 @contextlib.asynccontextmanager
-async def served(
+async def serve_file(
     file: str, options: Sequence[str], what: str, nice: int = 0
 ) -> AsyncIterator[socket.socket]:
     """Run qemu-nbd on *file* and yield a socket connected to it."""
-    program = shutil.which(qemu_img.SERVER)
+    program = shutil.which(qemu_img.NBD_SERVER)
     if program is None:
-        raise VmUnavailableError(f"cannot {what}", why=f"{qemu_img.SERVER} is not installed")
+        raise VmUnavailableError(f"cannot {what}", why=f"{qemu_img.NBD_SERVER} is not installed")
     # A temporary directory, because Unix socket paths must be short.
     with tempfile.TemporaryDirectory(prefix="novacron-") as folder:
         place = Path(folder) / "nbd"
@@ -181,13 +183,13 @@ async def served(
                     os.setpriority(os.PRIO_PROCESS, process.pid, nice)
             with socket.socket(socket.AF_UNIX) as server:
                 if not await _connect(server, place, process):
-                    why = f"{qemu_img.SERVER} did not start"
+                    why = f"{qemu_img.NBD_SERVER} did not start"
                     raise VmUnavailableError(f"cannot {what}", why=why)
                 try:
                     yield server
                 except trio.BrokenResourceError as exc:
-                    with trio.move_on_after(10 * AGAIN):
-                        why = f"{qemu_img.SERVER} exited with status {await process.wait()}"
+                    with trio.move_on_after(10 * RETRY_SECONDS):
+                        why = f"{qemu_img.NBD_SERVER} exited with status {await process.wait()}"
                         raise VmUnavailableError(f"cannot {what}", why=why) from exc
                     raise
         finally:
@@ -198,10 +200,10 @@ async def served(
 
 
 async def _connect(server: socket.socket, place: Path, process: trio.Process) -> bool:
-    with trio.move_on_after(START_DEADLINE):
+    with trio.move_on_after(START_TIMEOUT_SECONDS):
         while process.poll() is None:
             with contextlib.suppress(FileNotFoundError, ConnectionRefusedError):
                 server.connect(str(place))
                 return True
-            await trio.sleep(AGAIN)
+            await trio.sleep(RETRY_SECONDS)
     return False

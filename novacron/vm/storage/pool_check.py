@@ -11,7 +11,7 @@ from novacron.record import Record
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.directory import merging, qcow2
-from novacron.vm.storage.images import image_file
+from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import Pool
 from novacron.vm.storage.volumes import Volume, directory_of, variables_file, volumes_of
 
@@ -41,11 +41,11 @@ def compare(vms: Sequence[Vm], images: Sequence[Image], pool: Pool) -> list[Find
         if image.pool == pool.name:
             found += _compare_image(image, pool)
     vm_ids, image_ids = {vm.id for vm in vms}, {image.id for image in images}
-    for name in _names(pool, "machines"):
+    for name in _list_directory(pool, "machines"):
         if name not in vm_ids and _ID.fullmatch(name):
             summary = "no VM of this node owns this directory"
             found.append(Finding(pool.name, "orphan", directory_of(name), name, summary, _TRASH))
-    for name in _names(pool, "images"):
+    for name in _list_directory(pool, "images"):
         id = name.partition(".")[0]
         if id not in image_ids and _ID.fullmatch(id):
             summary = "no image of this node owns this file"
@@ -57,7 +57,7 @@ def _compare_image(image: Image, pool: Pool) -> Iterator[Finding]:
     file = image_file(image)
     remedy = "restore the file from a backup, or delete the image and import it again"
     try:
-        size_bytes = pool.place(file).stat().st_size
+        size_bytes = pool.path_of(file).stat().st_size
     except FileNotFoundError:
         summary = f"the file of the image {image.name} is missing"
         yield Finding(pool.name, "missing", file, image.id, summary, remedy)
@@ -79,14 +79,14 @@ def _compare_vm(vm: Vm, pool: Pool) -> Iterator[Finding]:
     damage += [
         Finding(pool.name, "missing", file, vm.id, f"a file of {vm.name} is missing", _RESTORE)
         for file in sorted(others)
-        if not pool.place(file).exists()
+        if not pool.path_of(file).exists()
     ]
     if damage:
         # What looks unused may be the rest of a broken chain.
         yield from dict.fromkeys(damage)
         return
     used = others | {volume.name for volume in chains} | {variables_file(vm.id)}
-    for name in _names(pool, directory_of(vm.id)):
+    for name in _list_directory(pool, directory_of(vm.id)):
         file = f"{directory_of(vm.id)}/{name}"
         # Replication and merges remove their own files; NFS renames open, deleted files to .nfsXXXX.
         if file not in used and not name.endswith((".scratch", ".merged")) and name[0] != ".":
@@ -127,7 +127,7 @@ def _follow_chain(
         visited.add(volume)
         chains[volume] = None
         try:
-            backing = qcow2.read_header(pool.place(volume.name)).backing
+            backing = qcow2.read_header(pool.path_of(volume.name)).backing
         except FileNotFoundError:
             yield missing(volume.name)
             return
@@ -138,7 +138,7 @@ def _follow_chain(
             return
         lower = os.path.normpath(os.path.join(os.path.dirname(volume.name), backing))
         if os.path.dirname(lower) == "images":
-            if not pool.place(lower).exists():
+            if not pool.path_of(lower).exists():
                 yield missing(lower)
             return
         if os.path.dirname(lower) != directory:
@@ -153,8 +153,8 @@ def _follow_chain(
         volume = Volume(pool.name, lower)
 
 
-def _names(pool: Pool, directory: str) -> list[str]:
+def _list_directory(pool: Pool, directory: str) -> list[str]:
     try:
-        return sorted(os.listdir(pool.place(directory)))
+        return sorted(os.listdir(pool.path_of(directory)))
     except FileNotFoundError:
         return []

@@ -24,11 +24,11 @@ from novacron.vm.storage import mounts
 log = logging.getLogger("novacron.vm")
 
 IDENTITY_FILE = "pool.json"
-_LARGEST_FILE_BYTES = 4096
+_MAX_FILE_BYTES = 4096
 _NO_HARD_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
 
 
-class NotThePoolError(Exception):
+class PoolMismatchError(Exception):
     """The directory is not the configured pool; the argument gives the reason."""
 
 
@@ -40,14 +40,14 @@ def read_identity(directory: Path) -> str:
     path = directory / IDENTITY_FILE
     try:
         with open(path, "rb") as file:
-            return str(uuid.UUID(json.loads(file.read(_LARGEST_FILE_BYTES))["id"]))
+            return str(uuid.UUID(json.loads(file.read(_MAX_FILE_BYTES))["id"]))
     except FileNotFoundError:
         os.stat(directory)
         return ""
     except json.JSONDecodeError as exc:
-        raise NotThePoolError(f"{path} is corrupt: line {exc.lineno} is not valid JSON") from None
+        raise PoolMismatchError(f"{path} is corrupt: line {exc.lineno} is not valid JSON") from None
     except (ValueError, KeyError, TypeError, AttributeError):
-        raise NotThePoolError(f'{path} is corrupt: it has no "id" with a UUID') from None
+        raise PoolMismatchError(f'{path} is corrupt: it has no "id" with a UUID') from None
 
 
 def read_stamp(directory: Path) -> str:
@@ -168,9 +168,9 @@ def check_mounted(directory: Path, seen_mount_point: str, below: Path) -> None:
     """
     missing = mounts.missing_mount(directory)
     if missing and not below.is_relative_to(missing[0]):
-        raise NotThePoolError(f"{missing[0]} is not mounted, although {missing[1]} declares it")
+        raise PoolMismatchError(f"{missing[0]} is not mounted, although {missing[1]} declares it")
     if seen_mount_point and Path(seen_mount_point) not in mounts.mount_points():
-        raise NotThePoolError(f"{seen_mount_point} is no longer mounted")
+        raise PoolMismatchError(f"{seen_mount_point} is no longer mounted")
 
 
 def check_contents(directory: Path, recorded: Mapping[str, str], *, lenient: bool) -> None:
@@ -187,6 +187,6 @@ def check_contents(directory: Path, recorded: Mapping[str, str], *, lenient: boo
     if present and (lenient or mounts.mount_point_of(directory) == directory.resolve()):
         return
     more = f" and {len(missing) - 3} more" if len(missing) > 3 else ""
-    raise NotThePoolError(
+    raise PoolMismatchError(
         f"{directory} lacks {', '.join(missing[:3])}{more}: it may not be mounted"
     )

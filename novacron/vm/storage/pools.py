@@ -31,7 +31,7 @@ from novacron.data_directory import DataDirectory
 from novacron.durable import fsync_directory, make_directory
 from novacron.environment.identity import decode_identity
 from novacron.record import Record
-from novacron.text import readable
+from novacron.text import format_size
 from novacron.vm.errors import (
     VmCapacityError,
     VmConflictError,
@@ -41,17 +41,17 @@ from novacron.vm.errors import (
 )
 from novacron.vm.spec import Image, Vm
 from novacron.vm.storage import mounts, pool_identity
-from novacron.vm.storage.pool_identity import KnownPool, KnownPools, NotThePoolError
-from novacron.vm.storage.qemu_img import end_orphans
+from novacron.vm.storage.pool_identity import KnownPool, KnownPools, PoolMismatchError
+from novacron.vm.storage.qemu_img import kill_orphans
 
 log = logging.getLogger("novacron.vm")
 
 Result = TypeVar("Result")
 
 LOCAL = "local"
-MODE = 0o711
+DIRECTORY_MODE = 0o711
 """Traversable by all, because QEMU runs as another user; each file's own mode protects it."""
-DEADLINE_SECONDS = 10.0
+TIMEOUT_SECONDS = 10.0
 """An unreachable file server would otherwise block the caller forever."""
 POLL_INTERVAL_SECONDS = 5.0
 ABSENT_POLL_INTERVAL_SECONDS = 1.0
@@ -78,18 +78,18 @@ class Pool(Record):
         return self.path / "images"
 
     @property
-    def machines(self) -> Path:
+    def vms(self) -> Path:
         return self.path / "machines"
 
     @property
     def incoming(self) -> Path:
         return self.path / "incoming"
 
-    def place(self, file: str) -> Path:
+    def path_of(self, file: str) -> Path:
         """Return the absolute path of a pool-relative *file*."""
         return self.path / file
 
-    def new_place(self) -> Path:
+    def new_temp_path(self) -> Path:
         """Return a new path in ``incoming/`` for an unfinished file or directory."""
         return self.incoming / f"{self.node}.{secrets.token_hex(8)}"
 
@@ -131,7 +131,7 @@ class Pools:
     ) -> None:
         """*trash_entries* counts the trash entries that take space in a named pool."""
         self._trash_entries = trash_entries
-        self._reserved = settings.reserved_disk_bytes
+        self._reserved_bytes = settings.reserved_disk_bytes
         self._node_identity = data.identity
         self._evidence = evidence
         self._known = KnownPools(data.root / "vm" / "pools.json")
@@ -140,13 +140,13 @@ class Pools:
         for name, path in settings.pools.items():
             if name == LOCAL:
                 why = "the name is reserved for the pool in the data directory"
-                self._misconfigured.append(_unusable(name, why))
+                self._misconfigured.append(_unavailable_error(name, why))
             else:
                 self._pools[name] = Pool(name, Path(path), name in settings.shared_pools)
         for name in settings.shared_pools:
             if name not in settings.pools:
                 why = "the pool is in vm.shared_pools, but not in vm.pools"
-                self._misconfigured.append(_unusable(name, why))
+                self._misconfigured.append(_unavailable_error(name, why))
         self._status = {name: PoolStatus("new") for name in self._pools}
         self.unusable_at_start: dict[str, VmError] = {}
         self._stamps: dict[str, str] = {}
@@ -175,8 +175,8 @@ class Pools:
 
         Returns the problems. An absent pool is left as it is, and disturbs no other.
         """
-        node = await trio.to_thread.run_sync(_node_id, self._node_identity)
-        await trio.to_thread.run_sync(end_orphans)
+        node = await trio.to_thread.run_sync(_read_node_id, self._node_identity)
+        await trio.to_thread.run_sync(kill_orphans)
         problems = list(self._misconfigured)
         self._with_leftovers = set(self._pools)
         for name, pool in self._pools.items():
@@ -215,11 +215,13 @@ class Pools:
         """Return the stamp that distinguishes a shared pool from a copy of its files."""
         return self._stamps.get(pool.name, "")
 
-    def absent(self, names: Iterable[str]) -> PoolUnavailableError | None:
+    def absence_error(self, names: Iterable[str]) -> PoolUnavailableError | None:
         """Return the error of a pool that is unconfigured or was absent at the last poll, if any."""
         for name in sorted(names):
             if name not in self._pools:
-                return _unusable(name, "the pool is not in vm.pools", "add it to the configuration")
+                return _unavailable_error(
+                    name, "the pool is not in vm.pools", "add it to the configuration"
+                )
             if error := self._status[name].error:
                 return error
         return None
@@ -227,7 +229,7 @@ class Pools:
     async def wait_available(self, names: Iterable[str]) -> None:
         """Wait until none of these pools is absent. Needs :meth:`monitor`."""
         names = set(names)
-        while self.absent(names):
+        while self.absence_error(names):
             await self._status_changed.wait()
 
     async def wait_changed(self) -> None:
@@ -271,15 +273,15 @@ class Pools:
         for name in sorted(set(names)):
             if name in self._pools:
                 await self.refresh(self._pools[name])
-            if error := self.absent([name]):
-                raise _copy(error)
+            if error := self.absence_error([name]):
+                raise _copy_error(error)
 
     async def check(self, pool: Pool) -> None:
         """Raise PoolUnavailableError unless *pool* is present and writable, even if full."""
         status = await self._refresh(pool, ask_peers=True, initialize=True)
         if status.error:
-            raise _copy(status.error)
-        await self.in_thread(pool, _make_places)
+            raise _copy_error(status.error)
+        await self.in_thread(pool, _create_directories)
 
     @contextlib.asynccontextmanager
     async def changing(self, pool: Pool) -> AsyncIterator[None]:
@@ -306,21 +308,21 @@ class Pools:
     async def space(self, pool: Pool) -> Space:
         """Return the size and free space of *pool*. Raises PoolUnavailableError."""
         await self.require_present([pool.name])
-        return await self.in_thread(pool, _space)
+        return await self.in_thread(pool, _read_space)
 
-    async def require(self, pool: Pool, size: int, what: str) -> None:
+    async def require_space(self, pool: Pool, size: int, what: str) -> None:
         """Raise VmCapacityError unless *size* more bytes fit into *pool* outside its reserve.
 
         *what* needs them, as in "image debian-12". Raises PoolUnavailableError as :meth:`check`
         does.
         """
         await self.check(pool)
-        free = (await self.in_thread(pool, _space)).free_bytes
-        if size + self._reserved > free:
+        free = (await self.in_thread(pool, _read_space)).free_bytes
+        if size + self._reserved_bytes > free:
             raise VmCapacityError(
                 f"not enough space for {what} in pool {pool.name}",
-                why=f"{readable(size)} needed; {readable(free)} free, of which "
-                f"{readable(self._reserved)} is reserved",
+                why=f"{format_size(size)} needed; {format_size(free)} free, of which "
+                f"{format_size(self._reserved_bytes)} is reserved",
                 remedy=self.how_to_free_space(pool),
                 key="vm.reserved_disk_bytes",
             )
@@ -339,25 +341,29 @@ class Pools:
         A hung call cannot starve other pools. Raises PoolUnavailableError on timeout or OSError.
         """
         if not pool.path.is_absolute():
-            raise _unusable(pool.name, f"{pool.path} is not an absolute path")
+            raise _unavailable_error(pool.name, f"{pool.path} is not an absolute path")
         try:
-            with trio.fail_after(DEADLINE_SECONDS):
+            with trio.fail_after(TIMEOUT_SECONDS):
                 return await trio.to_thread.run_sync(
                     function, pool, abandon_on_cancel=True, limiter=self._limiters[pool.name]
                 )
         except trio.TooSlowError:
-            raise _no_response(pool) from None
-        except NotThePoolError as exc:
-            raise _unusable(
+            raise _timeout_error(pool) from None
+        except PoolMismatchError as exc:
+            raise _unavailable_error(
                 pool.name,
                 str(exc),
                 f"mount the pool; if the directory is new or was replaced on purpose, run `novacron pool accept {pool.name}`",
             ) from exc
         except FileNotFoundError as exc:
             why = f"directory {pool.path} does not exist; it may not be mounted"
-            raise _unusable(pool.name, why, "mount the pool, or create the directory") from exc
+            raise _unavailable_error(
+                pool.name, why, "mount the pool, or create the directory"
+            ) from exc
         except OSError as exc:
-            raise _unusable(pool.name, f"{exc.filename or pool.path}: {exc.strerror}") from exc
+            raise _unavailable_error(
+                pool.name, f"{exc.filename or pool.path}: {exc.strerror}"
+            ) from exc
 
     async def _refresh(self, pool: Pool, *, ask_peers: bool, initialize: bool) -> PoolStatus:
         status = await self._identify_once(pool, "", initialize=False)
@@ -371,9 +377,9 @@ class Pools:
 
     async def _identify_once(self, pool: Pool, on_peers: str, *, initialize: bool) -> PoolStatus:
         before = self._status[pool.name]
-        status = PoolStatus("absent", before.id, _no_response(pool))
+        status = PoolStatus("absent", before.id, _timeout_error(pool))
         # The lock blocks changes until leftovers are removed, and orders the results.
-        with trio.move_on_after(DEADLINE_SECONDS):
+        with trio.move_on_after(TIMEOUT_SECONDS):
             async with self._locks[pool.name]:
                 status = await self._identify_locked(pool, on_peers, initialize)
         self._status[pool.name] = status
@@ -385,7 +391,7 @@ class Pools:
     async def _identify_locked(self, pool: Pool, on_peers: str, initialize: bool) -> PoolStatus:
         pool = self._pools[pool.name]
         try:
-            status = await self.in_thread(pool, self._recognize)
+            status = await self.in_thread(pool, self._verify_identity)
             if status is None:
                 recorded = self._evidence.recorded(pool.name) if self._evidence else {}
                 status = await self.in_thread(
@@ -404,13 +410,13 @@ class Pools:
 
     # --- In a worker thread ----------------------------------------------------------------------
 
-    def _recognize(self, pool: Pool) -> PoolStatus | None:
+    def _verify_identity(self, pool: Pool) -> PoolStatus | None:
         """Compare a pool's directory with its remembered identity; None if there is none."""
         known = self._known.get(pool.name)
         if pool.name == LOCAL and not os.path.lexists(pool.path):
             if known is not None and known.id:
-                raise NotThePoolError(f"directory {pool.path} does not exist")
-            make_directory(pool.path, MODE)
+                raise PoolMismatchError(f"directory {pool.path} does not exist")
+            make_directory(pool.path, DIRECTORY_MODE)
         found = pool_identity.read_identity(pool.path)
         if known is None or not known.id:
             return None
@@ -419,7 +425,7 @@ class Pools:
             return PoolStatus("available", found)
         if known.path != str(pool.path):
             return None  # The operator pointed the pool at another directory.
-        raise NotThePoolError(
+        raise PoolMismatchError(
             f"{pool.path} holds another pool (identity {found[:8]}, expected {known.id[:8]})"
             if found
             else f"{pool.path} is not mounted, or was emptied: it lacks the pool's identity file"
@@ -432,7 +438,7 @@ class Pools:
         found = pool_identity.read_identity(pool.path)
         if on_peers and not found:
             self._known.remember(pool.name, KnownPool(path, on_peers))
-            raise NotThePoolError(
+            raise PoolMismatchError(
                 f"{path} is not mounted: it lacks the identity that other nodes see"
             )
         seen_at = known.mount_point if known and known.path == path and not found else ""
@@ -458,10 +464,10 @@ class Pools:
 
     def _accept(self, pool: Pool) -> None:
         if pool.name == LOCAL:
-            make_directory(pool.path, MODE)
+            make_directory(pool.path, DIRECTORY_MODE)
         try:
             found = pool_identity.read_identity(pool.path)
-        except NotThePoolError:
+        except PoolMismatchError:
             found = pool_identity.replace_identity(pool.path)
         found = found or pool_identity.create_identity(pool.path)
         self._known.remember(pool.name, KnownPool(str(pool.path), found))
@@ -477,7 +483,7 @@ def pools_of(vm: Vm, images: Mapping[str, Image]) -> set[str]:
     )
 
 
-def _unusable(
+def _unavailable_error(
     name: str,
     why: str,
     remedy: str = "correct the pool's configuration, or remove the pool from it",
@@ -485,12 +491,12 @@ def _unusable(
     return PoolUnavailableError(f"cannot use pool {name}", why=why, remedy=remedy, key="vm.pools")
 
 
-def _no_response(pool: Pool) -> PoolUnavailableError:
+def _timeout_error(pool: Pool) -> PoolUnavailableError:
     why = f"{pool.path} is not responding; the file server may be down"
-    return _unusable(pool.name, why, "check the pool's file server or disk")
+    return _unavailable_error(pool.name, why, "check the pool's file server or disk")
 
 
-def _copy(error: PoolUnavailableError) -> PoolUnavailableError:
+def _copy_error(error: PoolUnavailableError) -> PoolUnavailableError:
     """Copy an error: raising one instance in several tasks would mix their tracebacks."""
     copy = PoolUnavailableError(error.what, why=error.why, remedy=error.remedy, key="vm.pools")
     copy.__cause__ = error.__cause__
@@ -502,12 +508,12 @@ def publish(pool: Pool, path: Path, file: str, *, written: bool, replace: bool =
 
     *written* means that QEMU writes to it. Raises VmConflictError if it exists, unless *replace*.
     """
-    target = pool.place(file)
+    target = pool.path_of(file)
     # QEMU may run as another user; its group is assigned to the file when the VM starts.
     os.chmod(path, 0o660 if written else 0o644)
     sync(path)
     if not target.parent.is_dir():
-        _make_place(target.parent)
+        _create_directory(target.parent)
         fsync_directory(target.parent.parent)
     if not replace and target.exists():
         raise VmConflictError(f"cannot create {target.name}", why=f"{target} already exists")
@@ -524,13 +530,13 @@ def sync(path: Path) -> None:
         os.close(descriptor)
 
 
-def _make_place(path: Path) -> None:
+def _create_directory(path: Path) -> None:
     if not path.is_dir():
-        path.mkdir(mode=MODE, exist_ok=True)
-        os.chmod(path, MODE | path.stat().st_mode & stat.S_ISGID)
+        path.mkdir(mode=DIRECTORY_MODE, exist_ok=True)
+        os.chmod(path, DIRECTORY_MODE | path.stat().st_mode & stat.S_ISGID)
 
 
-def _node_id(path: Path) -> str:
+def _read_node_id(path: Path) -> str:
     try:
         return decode_identity(path.read_bytes())
     except (OSError, ValueError):
@@ -539,7 +545,7 @@ def _node_id(path: Path) -> str:
 
 def _has_contents(pool: Pool) -> bool:
     """Return whether a pool holds images or VMs; earlier releases left empty directories."""
-    return any(place.is_dir() and os.listdir(place) for place in (pool.images, pool.machines))
+    return any(place.is_dir() and os.listdir(place) for place in (pool.images, pool.vms))
 
 
 def _remove_leftovers(pool: Pool) -> None:
@@ -557,15 +563,15 @@ def _remove_leftovers(pool: Pool) -> None:
                     os.unlink(entry.path)
 
 
-def _make_places(pool: Pool) -> None:
-    for place in (pool.images, pool.machines, pool.incoming):
-        _make_place(place)
+def _create_directories(pool: Pool) -> None:
+    for place in (pool.images, pool.vms, pool.incoming):
+        _create_directory(place)
         if not os.access(place, os.R_OK | os.W_OK | os.X_OK):
             read_only = os.statvfs(place).f_flag & os.ST_RDONLY
             number = errno.EROFS if read_only else errno.EACCES
             raise OSError(number, "not writable", str(place))
 
 
-def _space(pool: Pool) -> Space:
+def _read_space(pool: Pool) -> Space:
     found = os.statvfs(pool.path)
     return Space(found.f_blocks * found.f_frsize, found.f_bavail * found.f_frsize)

@@ -14,13 +14,13 @@ NAME_PATTERN = r"^[0-9a-z-]{0,64}\.[0-9a-f]{16}$"
 
 
 @contextlib.asynccontextmanager
-async def placed(pools: Pools, pool: Pool) -> AsyncIterator[str]:
+async def temporary_probe(pools: Pools, pool: Pool) -> AsyncIterator[str]:
     """Create a probe file in *pool* and yield its name. Raises PoolUnavailableError.
 
     The name is new, so no NFS client can have cached it as missing.
     """
     await pools.check(pool)
-    path = pool.new_place()
+    path = pool.new_temp_path()
 
     def create(pool: Pool) -> None:
         path.touch(0o600, exist_ok=False)
@@ -35,6 +35,6 @@ async def placed(pools: Pools, pool: Pool) -> AsyncIterator[str]:
             await pools.in_thread(pool, lambda pool: path.unlink(missing_ok=True))
 
 
-def is_in(name: str, pool: Pool) -> bool:
+def probe_exists(name: str, pool: Pool) -> bool:
     """Return whether the probe file *name* is visible in *pool*. Blocks."""
     return (pool.incoming / name).exists()

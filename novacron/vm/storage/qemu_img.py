@@ -32,12 +32,12 @@ from novacron.vm.errors import (
 )
 
 PROGRAM = "qemu-img"
-SERVER = "qemu-nbd"
+NBD_SERVER = "qemu-nbd"
 PACKAGE = "qemu-utils"
-SHORT = 60.0
-LONG = 24 * 3600.0
+METADATA_STALL_SECONDS = 60.0
+COPY_STALL_SECONDS = 24 * 3600.0
 """Long, because a copy's final flush does not show as I/O."""
-MOST_OUTPUT = 4 * MIB
+MAX_OUTPUT_BYTES = 4 * MIB
 SIGNALS_OF_BAD_IMAGES = (signal.SIGXCPU, signal.SIGABRT, signal.SIGSEGV, signal.SIGFPE)
 """Any other signal says nothing about the image."""
 
@@ -48,22 +48,22 @@ Progress = Callable[[float], None]
 """Called with the fraction done, from 0 to 1."""
 
 
-class Bounds(Record):
+class ResourceLimits(Record):
     """The resource limits of one call."""
 
     memory_bytes: int
-    processor_seconds: int
+    cpu_seconds: int
 
 
-STRANGERS = Bounds(GIB, 300)
+UNTRUSTED_LIMITS = ResourceLimits(GIB, 300)
 """Enough to check a full image of 8 TiB."""
 
 
 async def run(
     *arguments: str | Path,
     what: str,
-    deadline: float = SHORT,
-    bounds: Bounds | None = None,
+    stall_seconds: float = METADATA_STALL_SECONDS,
+    bounds: ResourceLimits | None = None,
     progress: Progress | None = None,
     accept: tuple[int, ...] = (0,),
 ) -> str:
@@ -90,30 +90,32 @@ async def run(
         command.append("-p")
     command += [str(argument) for argument in arguments[1:]]
     try:
-        with trio.fail_after(deadline) as scope:
-            code, output, complaint = await _run(command, bounds, progress, scope, deadline)
+        with trio.fail_after(stall_seconds) as scope:
+            code, output, stderr = await _run_process(
+                command, bounds, progress, scope, stall_seconds
+            )
     except trio.TooSlowError:
         raise VmUnresponsiveError(
             f"cannot {what}",
-            why=f"{PROGRAM} did no I/O for {deadline:g} s",
+            why=f"{PROGRAM} did no I/O for {stall_seconds:g} s",
             remedy="check the load of this host and its disks, then try again",
         ) from None
     except OSError as exc:
         raise VmUnavailableError(f"cannot {what}", why=f"{program}: {exc.strerror}") from exc
     if code not in accept:
-        raise failure(what, code, complaint)
+        raise error_from_exit(what, code, stderr)
     return output
 
 
-def failure(what: str, code: int, complaint: str) -> VmError:
+def error_from_exit(what: str, code: int, stderr: str) -> VmError:
     """Translate qemu-img's exit status and stderr into an error with a remedy. Pure."""
-    lines = [line.strip() for line in complaint.splitlines() if line.strip()]
+    lines = [line.strip() for line in stderr.splitlines() if line.strip()]
     why = re.sub(r"^qemu-img: ", "", lines[-1] if lines else f"{PROGRAM} exited with {code}")[:400]
-    if "No space left on device" in complaint or "Disk quota exceeded" in complaint:
+    if "No space left on device" in stderr or "Disk quota exceeded" in stderr:
         return VmCapacityError(
             f"cannot {what}", why="the disk is full", remedy="free disk space and try again"
         )
-    if "lock" in complaint and "Is another process using the image" in complaint:
+    if "lock" in stderr and "Is another process using the image" in stderr:
         return VmConflictError(
             f"cannot {what}", why="the disk is in use by a running VM", remedy="stop the VM first"
         )
@@ -123,7 +125,7 @@ def failure(what: str, code: int, complaint: str) -> VmError:
             why=f"{PROGRAM} was killed by {_signal_name(-code)}",
             remedy="check `journalctl -k` for the out-of-memory killer, then try again",
         )
-    if code < 0 or "Cannot allocate memory" in complaint:
+    if code < 0 or "Cannot allocate memory" in stderr:
         return VmInvalidError(
             f"cannot {what}",
             why="reading the file takes more memory or CPU time than a valid image would"
@@ -138,9 +140,9 @@ def _signal_name(number: int) -> str:
     return next((one.name for one in signal.Signals if one == number), f"signal {number}")
 
 
-async def _run(
+async def _run_process(
     command: list[str],
-    bounds: Bounds | None,
+    bounds: ResourceLimits | None,
     progress: Progress | None,
     scope: trio.CancelScope,
     stall_seconds: float,
@@ -157,13 +159,13 @@ async def _run(
     assert process.stderr is not None
     try:
         if bounds is not None:
-            _limit(process.pid, bounds)
-        output, complaint = bytearray(), bytearray()
+            _apply_limits(process.pid, bounds)
+        output, stderr = bytearray(), bytearray()
         async with trio.open_nursery() as watching:
             watching.start_soon(_extend_during_io, process.pid, scope, stall_seconds)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_read, process.stderr, complaint, None)
-                nursery.start_soon(_read, process.stdout, output, progress)
+                nursery.start_soon(_read_output, process.stderr, stderr, None)
+                nursery.start_soon(_read_output, process.stdout, output, progress)
             code = await process.wait()
             watching.cancel_scope.cancel()
     finally:
@@ -175,7 +177,7 @@ async def _run(
         with trio.CancelScope(shield=True):
             await process.stdout.aclose()
             await process.stderr.aclose()
-    return code, output.decode(errors="replace"), complaint.decode(errors="replace")
+    return code, output.decode(errors="replace"), stderr.decode(errors="replace")
 
 
 async def _extend_during_io(pid: int, scope: trio.CancelScope, stall_seconds: float) -> None:
@@ -184,22 +186,29 @@ async def _extend_during_io(pid: int, scope: trio.CancelScope, stall_seconds: fl
     while True:
         await trio.sleep(stall_seconds / 4)
         with contextlib.suppress(OSError):
-            counters = await trio.to_thread.run_sync(_read_process, str(pid), "io")
+            counters = await trio.to_thread.run_sync(_read_proc_file, str(pid), "io")
             if counters != before:
                 before, scope.deadline = counters, trio.current_time() + stall_seconds
 
 
 def environment() -> dict[str, str]:
     """Return a child's environment, tagged so that :func:`kill_orphans` can find it."""
-    return {**os.environ, "LC_ALL": "C", STARTED_BY: f"{os.getpid()} {_begin('self').decode()}"}
+    return {
+        **os.environ,
+        "LC_ALL": "C",
+        STARTED_BY: f"{os.getpid()} {_start_ticks('self').decode()}",
+    }
 
 
-def end_orphans() -> None:
+def kill_orphans() -> None:
     """Kill the qemu-img and qemu-nbd processes of dead nodes, which still lock disks. Blocks."""
     for name in os.listdir("/proc"):
         # Skip processes that exit meanwhile or belong to another user.
         with contextlib.suppress(OSError):
-            if name.isdigit() and _read_process(name, "comm").strip().decode() in (PROGRAM, SERVER):
+            if name.isdigit() and _read_proc_file(name, "comm").strip().decode() in (
+                PROGRAM,
+                NBD_SERVER,
+            ):
                 # The pidfd guards against pid reuse.
                 handle = pidfd_open(int(name))
                 try:
@@ -211,12 +220,12 @@ def end_orphans() -> None:
 
 def _is_orphan(pid: str) -> bool:
     found = re.search(
-        rb"(?:^|\0)%s=(\d+) (\d+)\0" % STARTED_BY.encode(), _read_process(pid, "environ")
+        rb"(?:^|\0)%s=(\d+) (\d+)\0" % STARTED_BY.encode(), _read_proc_file(pid, "environ")
     )
     if found is None or not _shares_our_pids(pid):
         return False
     try:
-        return _begin(found[1].decode()) != found[2] and _has_our_clock(pid)
+        return _start_ticks(found[1].decode()) != found[2] and _has_our_clock(pid)
     except FileNotFoundError:
         return True
 
@@ -229,45 +238,47 @@ def _shares_our_pids(pid: str) -> bool:
 def _has_our_clock(pid: str) -> bool:
     """Return whether a process is in our time namespace, so that start times are comparable."""
     try:
-        return _read_process(pid, "timens_offsets") == _read_process("self", "timens_offsets")
+        return _read_proc_file(pid, "timens_offsets") == _read_proc_file("self", "timens_offsets")
     except FileNotFoundError:
         return True  # no time namespaces
 
 
-def _begin(pid: str) -> bytes:
+def _start_ticks(pid: str) -> bytes:
     """Return a process's start time in clock ticks since boot."""
-    return _read_process(pid, "stat").rpartition(b")")[2].split()[19]
+    return _read_proc_file(pid, "stat").rpartition(b")")[2].split()[19]
 
 
-def _read_process(pid: str, name: str) -> bytes:
+def _read_proc_file(pid: str, name: str) -> bytes:
     with open(f"/proc/{pid}/{name}", "rb") as file:
         return file.read()
 
 
-def _limit(pid: int, bounds: Bounds) -> None:
+def _apply_limits(pid: int, bounds: ResourceLimits) -> None:
     try:
         resource.prlimit(pid, resource.RLIMIT_AS, (bounds.memory_bytes, bounds.memory_bytes))
         # The soft limit sends SIGXCPU. The hard limit's SIGKILL would be ambiguous.
-        seconds = bounds.processor_seconds
+        seconds = bounds.cpu_seconds
         resource.prlimit(pid, resource.RLIMIT_CPU, (seconds, seconds + 5))
         resource.prlimit(pid, resource.RLIMIT_CORE, (0, 0))
     except ProcessLookupError:
         pass  # already exited
 
 
-async def _read(stream: trio.abc.ReceiveStream, kept: bytearray, progress: Progress | None) -> None:
+async def _read_output(
+    stream: trio.abc.ReceiveStream, kept: bytearray, progress: Progress | None
+) -> None:
     async for chunk in stream:
         if progress is not None:
             for part in re.findall(rb"\(([\d.]+)/100%\)", chunk):
                 progress(min(1.0, float(part) / 100))
-        elif len(kept) < MOST_OUTPUT:
+        elif len(kept) < MAX_OUTPUT_BYTES:
             kept += chunk
 
 
 # --- Subcommands -------- -------------------------------------------------------------------------
 
 
-async def damage(path: Path, *, what: str, deadline: float = 3600.0) -> str:
+async def find_corruption(path: Path, *, what: str, stall_seconds: float = 3600.0) -> str:
     """Describe any corruption in a qcow2 file, or return "". Leaked clusters are ignored."""
     try:
         text = await run(
@@ -277,8 +288,8 @@ async def damage(path: Path, *, what: str, deadline: float = 3600.0) -> str:
             "qcow2",
             path,
             what=what,
-            deadline=deadline,
-            bounds=STRANGERS,
+            stall_seconds=stall_seconds,
+            bounds=UNTRUSTED_LIMITS,
             accept=(0, 2, 3),
         )
     except VmError as exc:
@@ -290,10 +301,10 @@ async def damage(path: Path, *, what: str, deadline: float = 3600.0) -> str:
     return f"{errors} errors in the qcow2 tables" if errors else ""
 
 
-async def data(path: Path, format: str, *, what: str) -> list[tuple[int, int]]:
+async def data_extents(path: Path, format: str, *, what: str) -> list[tuple[int, int]]:
     """Return the offset and size of each range of the image that is not a hole."""
-    text = await run("map", "--output=json", "-f", format, path, what=what, bounds=STRANGERS)
-    if len(text) >= MOST_OUTPUT:
+    text = await run("map", "--output=json", "-f", format, path, what=what, bounds=UNTRUSTED_LIMITS)
+    if len(text) >= MAX_OUTPUT_BYTES:
         return [(0, 1 << 62)]  # too fragmented to list
     return [(one["start"], one["length"]) for one in json.loads(text) if not one["zero"]]
 
@@ -324,7 +335,7 @@ async def convert(
     options = ["-c"] if compressed else []
     await run(
         "convert", *options, "-f", format, "-O", "qcow2", source, target,
-        what=what, deadline=LONG, progress=progress,
+        what=what, stall_seconds=COPY_STALL_SECONDS, progress=progress,
     )  # fmt: skip
 
 
@@ -350,10 +361,19 @@ async def rebase(
         options += ["-t", "writethrough"]
     await run(
         "rebase", "-f", "qcow2", "-b", backing, *options, path,
-        what=what, deadline=LONG, progress=progress,
+        what=what, stall_seconds=COPY_STALL_SECONDS, progress=progress,
     )  # fmt: skip
 
 
 async def commit(path: Path, *, what: str, progress: Progress | None = None) -> None:
     """Commit a qcow2 overlay into its backing file, leaving the overlay unchanged."""
-    await run("commit", "-d", "-f", "qcow2", path, what=what, deadline=LONG, progress=progress)
+    await run(
+        "commit",
+        "-d",
+        "-f",
+        "qcow2",
+        path,
+        what=what,
+        stall_seconds=COPY_STALL_SECONDS,
+        progress=progress,
+    )

@@ -22,45 +22,45 @@ from novacron.vm.storage.directory import chains, files, qcow2
 from novacron.vm.storage.pools import Pool, Pools, publish, sync
 
 REPLICAS: Final = "replicas"
-WHAT: Final = "write a replica"
+ACTION: Final = "write a replica"
 
 
-def whole_file(id: str, disk: Disk) -> str:
+def replica_file(id: str, disk: Disk) -> str:
     """Return the pool-relative path of a disk's replica, by disk id since names are reused."""
     return f"{REPLICAS}/{id}/{disk.name}.{disk.id}.qcow2"
 
 
-def _layer(id: str, disk: Disk) -> str:
-    return f"{whole_file(id, disk)}.{disk.size_bytes}.new"
+def _overlay_file(id: str, disk: Disk) -> str:
+    return f"{replica_file(id, disk)}.{disk.size_bytes}.new"
 
 
-async def _begin(pools: Pools, id: str, disk: Disk, *, anew: bool) -> Path:
+async def _create_overlay(pools: Pools, id: str, disk: Disk, *, from_scratch: bool) -> Path:
     """Return the file for a replication round; *from_scratch* if there is no replica yet."""
-    pool, file = pools.get(disk.pool), _layer(id, disk)
-    path = pool.place(file)
+    pool, file = pools.get(disk.pool), _overlay_file(id, disk)
+    path = pool.path_of(file)
     await trio.to_thread.run_sync(make_directory, path.parent)
     with contextlib.suppress(FileNotFoundError):
-        if anew and not await _has_backing(path):
+        if from_scratch and not await _has_backing(path):
             # Resume an interrupted initial copy.
             return path
-    below = "" if anew else os.path.basename(whole_file(id, disk))
+    below = "" if from_scratch else os.path.basename(replica_file(id, disk))
     async with files.creating(pool, file, replace=True) as new:
-        await qemu_img.create(new, disk.size_bytes, backing=below, format="qcow2", what=WHAT)
+        await qemu_img.create(new, disk.size_bytes, backing=below, format="qcow2", what=ACTION)
     return path
 
 
-async def fold(pools: Pools, id: str, disks: Sequence[Disk]) -> None:
+async def commit_round(pools: Pools, id: str, disks: Sequence[Disk]) -> None:
     """Commit a replication round into the replica. Can be repeated after an interruption."""
     await pools.require_present(disk.pool for disk in disks)
     for disk in disks:
-        pool, file = pools.get(disk.pool), _layer(id, disk)
-        path = pool.place(file)
+        pool, file = pools.get(disk.pool), _overlay_file(id, disk)
+        path = pool.path_of(file)
         if not await trio.Path(path).exists():
             continue
         if await _has_backing(path):
             await commit(pool, file)
         else:
-            await trio.Path(path).rename(pool.place(whole_file(id, disk)))
+            await trio.Path(path).rename(pool.path_of(replica_file(id, disk)))
         await files.remove(pool, file)
     await remove(pools, id, but=disks)
 
@@ -68,8 +68,8 @@ async def fold(pools: Pools, id: str, disks: Sequence[Disk]) -> None:
 async def commit(pool: Pool, file: str) -> None:
     """Commit an overlay into its backing file. An interruption does not change its content."""
     links = await trio.to_thread.run_sync(chains.read_chain, pool, file)
-    await qemu_img.commit(pool.place(file), what=WHAT)
-    await trio.to_thread.run_sync(sync, pool.place(links[1].name))
+    await qemu_img.commit(pool.path_of(file), what=ACTION)
+    await trio.to_thread.run_sync(sync, pool.path_of(links[1].name))
 
 
 async def _has_backing(path: Path) -> bool:
@@ -77,10 +77,10 @@ async def _has_backing(path: Path) -> bool:
 
 
 async def remove(pools: Pools, id: str, but: Collection[Disk] = ()) -> None:
-    kept = {pools.get(disk.pool).place(whole_file(id, disk)) for disk in but}
+    kept = {pools.get(disk.pool).path_of(replica_file(id, disk)) for disk in but}
 
     def run() -> None:
-        for pool in _own(pools):
+        for pool in _local_pools(pools):
             directory = pool.path / REPLICAS / id
             for path in set(directory.glob("*")) - kept:
                 path.unlink()
@@ -91,26 +91,30 @@ async def remove(pools: Pools, id: str, but: Collection[Disk] = ()) -> None:
 
 
 @contextlib.asynccontextmanager
-async def writing(pools: Pools, id: str, disk: Disk, *, anew: bool) -> AsyncIterator[nbd.Export]:
+async def writing(
+    pools: Pools, id: str, disk: Disk, *, from_scratch: bool
+) -> AsyncIterator[nbd.Export]:
     """Open, over NBD, the overlay that receives one replication round of *disk*."""
-    path = await _begin(pools, id, disk, anew=anew)
-    async with nbd.opened(str(path), "--discard=unmap", "--cache=writeback", what=WHAT) as export:
+    path = await _create_overlay(pools, id, disk, from_scratch=from_scratch)
+    async with nbd.open_qcow2(
+        str(path), "--discard=unmap", "--cache=writeback", what=ACTION
+    ) as export:
         yield export
 
 
 async def exists(pools: Pools, id: str, disk: Disk) -> bool:
     """Return whether *disk* has a replica. Raises PoolUnavailableError if its pool is absent."""
     await pools.require_present([disk.pool])
-    return await trio.Path(pools.get(disk.pool).place(whole_file(id, disk))).exists()
+    return await trio.Path(pools.get(disk.pool).path_of(replica_file(id, disk))).exists()
 
 
 async def promote(pools: Pools, id: str, disk: Disk) -> None:
     """Promote a replica to be the file of *disk*. Raises VmConflictError if that exists."""
     pool = pools.get(disk.pool)
-    path = pool.place(whole_file(id, disk))
+    path = pool.path_of(replica_file(id, disk))
     async with pools.changing(pool):
         await trio.to_thread.run_sync(partial(publish, pool, path, disk.file, written=True))
 
 
-def _own(pools: Pools) -> list[Pool]:
+def _local_pools(pools: Pools) -> list[Pool]:
     return [pool for pool in pools.all() if not pool.shared]

@@ -14,11 +14,12 @@ import trio
 from novacron.durable import fsync_directory
 from novacron.vm.errors import VmConflictError
 from novacron.vm.spec import Disk, Image, Stored, Vm
-from novacron.vm.storage import image_index, volumes
+from novacron.vm.storage import volumes
 from novacron.vm.storage.driver import PoolDriver, StagedVolume
 from novacron.vm.storage.drivers import driver_for
-from novacron.vm.storage.images import image_file, index_file
-from novacron.vm.storage.pools import MODE, Pool, Pools, sync
+from novacron.vm.storage.images import page_index as image_index
+from novacron.vm.storage.images.store import image_file, index_file
+from novacron.vm.storage.pools import DIRECTORY_MODE, Pool, Pools, sync
 from novacron.vm.storage.volumes import Volume, volumes_of
 
 
@@ -81,7 +82,7 @@ async def snapshot_files(
     return [await describe(one) for one in (*found, *plain)], above
 
 
-async def is_directly_on(pools: Pools, disk: Disk, image: Image) -> bool:
+async def is_backed_by(pools: Pools, disk: Disk, image: Image) -> bool:
     """Return whether *image* is the direct backing file of *disk*."""
     return (await driver_for(pools, disk.pool).info(disk.file)).backing == image_file(image)
 
@@ -90,7 +91,7 @@ async def page_index(pools: Pools, image: Image) -> Path | None:
     """Return the path of the image's page index, if it has one."""
     pool = pools.get(image.pool)
     exists = await trio.to_thread.run_sync(image_index.exists, pool, image)
-    return pool.place(index_file(image.id)) if exists else None
+    return pool.path_of(index_file(image.id)) if exists else None
 
 
 async def read(driver: PoolDriver, name: str, consume: Callable[[bytes], Awaitable[None]]) -> None:
@@ -110,7 +111,7 @@ async def is_staged(pools: Pools, pool: Pool, file: str) -> bool:
 
 async def has_files(pools: Pools, pool: Pool, vm_id: str) -> bool:
     """Return whether *pool* holds any file of this VM."""
-    directory = pool.place(volumes.directory_of(vm_id))
+    directory = pool.path_of(volumes.directory_of(vm_id))
     return await pools.in_thread(pool, lambda _: directory.is_dir() and any(directory.iterdir()))
 
 
@@ -119,7 +120,7 @@ async def missing_volume(pools: Pools, vm: Vm, names: Iterable[str]) -> Volume |
 
     def first_missing(pool: Pool) -> Volume | None:
         here = sorted(volume for volume in volumes_of(vm) if volume.pool == pool.name)
-        return next((volume for volume in here if not pool.place(volume.name).exists()), None)
+        return next((volume for volume in here if not pool.path_of(volume.name).exists()), None)
 
     for name in sorted(names):
         if missing := await pools.in_thread(pools.get(name), first_missing):
@@ -136,11 +137,11 @@ async def claim(pools: Pools, pool: Pool, vm: Vm, migration: str) -> None:
 
     Raises VmConflictError: the directory already holds files, as the source's own does.
     """
-    mark = pool.place(_claim_file(vm.id, migration))
+    mark = pool.path_of(_claim_file(vm.id, migration))
 
     def create() -> None:
-        place = pool.new_place()
-        place.mkdir(0o770 if pool.name == vm.pool else MODE)
+        place = pool.new_temp_path()
+        place.mkdir(0o770 if pool.name == vm.pool else DIRECTORY_MODE)
         try:
             (place / mark.name).touch(0o600)
             fsync_directory(place)
@@ -148,18 +149,18 @@ async def claim(pools: Pools, pool: Pool, vm: Vm, migration: str) -> None:
         except OSError as exc:
             shutil.rmtree(place, ignore_errors=True)
             if exc.errno in (errno.ENOTEMPTY, errno.EEXIST):
-                raise occupied(pool, vm) from exc
+                raise occupied_error(pool, vm) from exc
             raise
-        fsync_directory(pool.machines)
+        fsync_directory(pool.vms)
 
     async with pools.changing(pool):
         await trio.to_thread.run_sync(create)
 
 
-def occupied(pool: Pool, vm: Vm) -> VmConflictError:
+def occupied_error(pool: Pool, vm: Vm) -> VmConflictError:
     return VmConflictError(
         f"pool {pool.name} on the destination already holds files of {vm.name}",
-        why=f"{pool.place(volumes.directory_of(vm.id))} exists, and is not known to be shared",
+        why=f"{pool.path_of(volumes.directory_of(vm.id))} exists, and is not known to be shared",
         remedy="if both nodes mount this directory, upgrade both, or give the pool the same name and "
         "add it to vm.shared_pools on both; otherwise run `novacron pool check --repair` there",
         key="vm.shared_pools",
@@ -168,7 +169,7 @@ def occupied(pool: Pool, vm: Vm) -> VmConflictError:
 
 async def remove_claimed(pools: Pools, pool: Pool, vm_id: str, migration: str) -> None:
     """Remove the VM's directory if this migration created it. Idempotent: the mark goes last."""
-    mark = pool.place(_claim_file(vm_id, migration))
+    mark = pool.path_of(_claim_file(vm_id, migration))
 
     def remove() -> None:
         if mark.exists():
@@ -177,7 +178,7 @@ async def remove_claimed(pools: Pools, pool: Pool, vm_id: str, migration: str) -
             mark.unlink()
         with contextlib.suppress(OSError):  # Not ours, or already removed.
             mark.parent.rmdir()
-        fsync_directory(pool.machines)
+        fsync_directory(pool.vms)
 
     async with pools.changing(pool):
         await trio.to_thread.run_sync(remove)
@@ -190,7 +191,7 @@ async def release_claim(pools: Pools, pool: Pool, vm_id: str, migration: str) ->
 
 async def make_durable(pools: Pools, pool: Pool, vm_id: str) -> None:
     """Flush the VM's directory and every file in it."""
-    directory = pool.place(volumes.directory_of(vm_id))
+    directory = pool.path_of(volumes.directory_of(vm_id))
 
     def flush() -> None:
         for path in directory.iterdir():

@@ -53,7 +53,7 @@ class Overlay(Record):
         return path.name if path.parent.name == "images" else ""
 
 
-class Found(Record):
+class TrashedVm(Record):
     """A VM's directory in the trash."""
 
     directory: str
@@ -81,26 +81,26 @@ def vm_of_directory(path: str) -> str | None:
     return name if path == volumes.directory_of(name) else None
 
 
-def with_vm(file: str, vm_id: str) -> str:
+def path_in_vm(file: str, vm_id: str) -> str:
     """Return the path that *file* has in the directory of VM *vm_id*."""
-    return within(volumes.directory_of(vm_id), file)
+    return path_in_directory(volumes.directory_of(vm_id), file)
 
 
-def within(directory: str, file: str) -> str:
+def path_in_directory(directory: str, file: str) -> str:
     """Return the path that *file* has once its VM's directory is *directory*."""
     return f"{directory}/{base_name(file)}"
 
 
 async def prepare(pool: Pool) -> None:
     """Create the trash while there is space for a directory."""
-    await _run(pool, lambda: pool.place(TRASH).mkdir(mode=0o700, exist_ok=True))
+    await _in_thread(pool, lambda: pool.path_of(TRASH).mkdir(mode=0o700, exist_ok=True))
 
 
 async def move(pool: Pool, source: str, target: str) -> bool:
     """Rename durably; return False if *source* is missing. Raises VmConflictError if both exist."""
 
     def run() -> bool:
-        old, new = pool.place(source), pool.place(target)
+        old, new = pool.path_of(source), pool.path_of(target)
         if not os.path.lexists(old):
             return False
         if os.path.lexists(new):
@@ -115,7 +115,7 @@ async def move(pool: Pool, source: str, target: str) -> bool:
             fsync_directory(directory)
         return True
 
-    return await _run(pool, run)
+    return await _in_thread(pool, run)
 
 
 async def remove(pool: Pool, directory: str) -> None:
@@ -129,7 +129,7 @@ async def remove(pool: Pool, directory: str) -> None:
             shutil.rmtree(pool.path / area / name)
             fsync_directory(pool.path / area)
 
-    await _run(pool, run)
+    await _in_thread(pool, run)
 
 
 async def prune(
@@ -137,63 +137,67 @@ async def prune(
 ) -> None:
     """Delete the overlays that *volumes_kept* do not need, and dropped snapshots' files."""
     overlays = await read_overlays(pool, directory)
-    needed = _with_backing(overlays, volumes_kept)
+    needed = _with_backing_files(overlays, volumes_kept)
 
     def run() -> None:
-        for path in _listing(pool.place(directory)):
+        for path in _list_directory(pool.path_of(directory)):
             unneeded = path.name in overlays and path.name not in needed
             if unneeded or path.name.partition(".")[0] in snapshots_dropped:
                 path.unlink(missing_ok=True)
 
-    await _run(pool, run)
+    await _in_thread(pool, run)
 
 
-async def find_vms(pool: Pool) -> list[Found]:
-    def run() -> list[Found]:
+async def find_vms(pool: Pool) -> list[TrashedVm]:
+    def run() -> list[TrashedVm]:
         found = []
-        for path in _listing(pool.place(TRASH)):
+        for path in _list_directory(pool.path_of(TRASH)):
             vm_id, dot, _ = path.name.partition(".")
             if dot and path.is_dir():
-                found.append(Found(f"{TRASH}/{path.name}", vm_id, "", path.stat().st_ctime))
-        for place in _listing(pool.place(SUPERSEDED)):
+                found.append(TrashedVm(f"{TRASH}/{path.name}", vm_id, "", path.stat().st_ctime))
+        for place in _list_directory(pool.path_of(SUPERSEDED)):
             name = place.name.rpartition(".")[0]
             found += [
-                Found(str(path.relative_to(pool.path)), path.name, name, place.stat().st_mtime)
-                for path in _listing(place / "machines")
+                TrashedVm(str(path.relative_to(pool.path)), path.name, name, place.stat().st_mtime)
+                for path in _list_directory(place / "machines")
             ]
         return found
 
-    return await _run(pool, run)
+    return await _in_thread(pool, run)
 
 
 async def file_names(pool: Pool, directory: str) -> list[str]:
-    return await _run(pool, lambda: [path.name for path in _listing(pool.place(directory))])
+    return await _in_thread(
+        pool, lambda: [path.name for path in _list_directory(pool.path_of(directory))]
+    )
 
 
 async def used_bytes(pool: Pool, directory: str) -> int:
     def run() -> int:
-        return sum(path.lstat().st_blocks * 512 for path in pool.place(directory).rglob("*"))
+        return sum(path.lstat().st_blocks * 512 for path in pool.path_of(directory).rglob("*"))
 
-    return await _run(pool, run)
+    return await _in_thread(pool, run)
 
 
 async def read_overlays(pool: Pool, directory: str) -> dict[str, Overlay]:
     """Return the readable qcow2 files in *directory*, by name."""
 
     def run() -> dict[str, Overlay]:
-        paths = [path for path in _listing(pool.place(directory)) if path.suffix == ".qcow2"]
+        paths = [
+            path for path in _list_directory(pool.path_of(directory)) if path.suffix == ".qcow2"
+        ]
         return {one.name: one for one in map(_read_overlay, paths) if one is not None}
 
-    return await _run(pool, run)
+    return await _in_thread(pool, run)
 
 
 async def read_overlay(pool: Pool, file: str) -> Overlay | None:
     """Describe a qcow2 file, ignoring QEMU's cached writes; None if missing or not qcow2."""
-    return await _run(pool, lambda: _read_overlay(pool.place(file)))
+    return await _in_thread(pool, lambda: _read_overlay(pool.path_of(file)))
 
 
 async def exists(pool: Pool, file: str) -> bool:
-    return await _run(pool, lambda: os.path.lexists(pool.place(file)))
+    return await _in_thread(pool, lambda: os.path.lexists(pool.path_of(file)))
 
 
 async def relink(pool: Pool, directory: str) -> None:
@@ -201,7 +205,7 @@ async def relink(pool: Pool, directory: str) -> None:
     for overlay in (await read_overlays(pool, directory)).values():
         if overlay.backing_overlay not in ("", overlay.backing):
             await qemu_img.rebase(
-                pool.place(directory) / overlay.name,
+                pool.path_of(directory) / overlay.name,
                 overlay.backing_overlay,
                 format="qcow2",
                 checked=False,
@@ -209,7 +213,7 @@ async def relink(pool: Pool, directory: str) -> None:
             )
 
 
-def _with_backing(overlays: dict[str, Overlay], files: Iterable[str]) -> set[str]:
+def _with_backing_files(overlays: dict[str, Overlay], files: Iterable[str]) -> set[str]:
     needed: set[str] = set()
     for name in map(base_name, files):
         while name in overlays and name not in needed:
@@ -237,14 +241,14 @@ def _read_overlay(path: Path) -> Overlay | None:
     return Overlay(path.name, os.fsdecode(backing), size, written, status.st_mtime)
 
 
-def _listing(directory: Path) -> list[Path]:
+def _list_directory(directory: Path) -> list[Path]:
     try:
         return sorted(directory.iterdir())
     except (FileNotFoundError, NotADirectoryError):
         return []
 
 
-async def _run(pool: Pool, work: Callable[[], Result]) -> Result:
+async def _in_thread(pool: Pool, work: Callable[[], Result]) -> Result:
     try:
         return await trio.to_thread.run_sync(work)
     except OSError as exc:

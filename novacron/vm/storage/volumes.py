@@ -6,13 +6,13 @@ import hashlib
 import secrets
 
 from novacron.record import Record
-from novacron.text import readable
+from novacron.text import format_size
 from novacron.units import MIB
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Vm
-from novacron.vm.storage.formats import LARGEST
+from novacron.vm.storage.images.formats import MAX_DISK_BYTES
 
-THIN = MIB
+EMPTY_VOLUME_BYTES = MIB
 
 
 class Volume(Record):
@@ -55,17 +55,17 @@ def check_growth(now: int, size: int) -> None:
     if size < now:
         raise VmInvalidError(
             "cannot shrink a disk",
-            why=f"the disk has {readable(now)}; data beyond {readable(size)} would be lost",
+            why=f"the disk has {format_size(now)}; data beyond {format_size(size)} would be lost",
             remedy="add a smaller disk and copy the files in the guest",
         )
 
 
-def rounded(size: int, what: str) -> int:
+def round_disk_size(size: int, what: str) -> int:
     """Round a disk size up to whole MiB. Raises VmInvalidError if it is out of range."""
-    if not 0 < size <= LARGEST:
+    if not 0 < size <= MAX_DISK_BYTES:
         raise VmInvalidError(
             f"cannot {what}",
-            why=f"{readable(size)} is too large" if size > 0 else "the size must be positive",
-            remedy=f"use a size from {readable(MIB)} to {readable(LARGEST)}",
+            why=f"{format_size(size)} is too large" if size > 0 else "the size must be positive",
+            remedy=f"use a size from {format_size(MIB)} to {format_size(MAX_DISK_BYTES)}",
         )
     return -(-size // MIB) * MIB

@@ -24,12 +24,12 @@ from novacron.orchestration.requests import CreateVm, EditVm
 from novacron.security import Role
 from tests.api.calling import records
 from tests.api.grpc.client import DIRECT, PROTO, Client, connected, failure, grpc, waited
+from tests.api.operations.test_operations import BODIES
 from tests.api.routes import OPERATIONS
 from tests.api.stand_ins import TASK_ID
 from tests.api.test_component import base_url, serving
 from tests.api.test_forwarded import pair  # noqa: F401
-from tests.api.test_operations import BODIES
-from tests.api.test_streams import MIB, until
+from tests.api.websocket.test_streams import MIB, until
 from tests.http.test_http2 import Peer, opened, request
 
 NAMES = {
@@ -78,7 +78,7 @@ async def test_operations_answer_what_they_do_by_rest(node: Any) -> None:
                 repeatable = row.name != "task.cancel" and row.path != "/audit"
                 if not (repeatable and (row.orchestrated or row.method == "GET")):
                     continue
-                named = {name: NAMES.get(name, "abcd") for name in row.in_path}
+                named = {name: NAMES.get(name, "abcd") for name in row.path_fields}
                 body = BODIES.get(row.name)
                 said = await rest.request(
                     row.method, "/api/v1" + row.path.format(**named), json=body
@@ -99,7 +99,7 @@ async def test_fields_that_are_not_set_differ_from_empty_ones(node: Any) -> None
         await client.call(
             "VmEdit", vm="web", near={}, where={"values": {"rack": "a"}}, cpu_model="host"
         )
-        create, edit = node.orchestration.told
+        create, edit = node.orchestration.peer_message
         assert create[1] == CreateVm.model_validate(given)
         assert edit[1] == EditVm(vm="web", near=[], where={"rack": "a"}, cpu_model="host")
         for_nothing = client.call("TokenCreate", name="a", role="viewer", resources={})
@@ -186,7 +186,7 @@ async def test_calls_and_streams_reach_the_node_that_has_the_machine(pair: Any) 
         console = await client.call("VmConsole", iter(typed.get, None))
         assert (await waited(next, console)).data == b"login: "
         typed.put({"data": b"root\r"})
-        assert await pair.there.machines.guest.receive_some() == b"root\r"
+        assert await pair.there.vms.guest.receive_some() == b"root\r"
         console.cancel()
         typed.put(None)
         await until(pair.a, "vm.console", "started", "success")
@@ -198,16 +198,16 @@ async def test_calls_and_streams_reach_the_node_that_has_the_machine(pair: Any) 
         await client.call(
             "ImageUpload", [{"name": "a"}, *[{"data": b"x" * MIB}] * 3, {"end": True}]
         )
-        assert pair.there.told[-1][-1] in (3 * MIB, b"x" * 3 * MIB)
+        assert pair.there.peer_message[-1][-1] in (3 * MIB, b"x" * 3 * MIB)
         broken = client.call("ImageUpload", [{"name": "b", "data": b"half"}])
         assert "`end`" in (await failure(broken))[1]
-    assert pair.here.told == []
+    assert pair.here.peer_message == []
 
 
 async def test_a_slow_reader_is_cut_off_and_resumes_until_its_token_is_revoked(
     node: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(streams, "RECHECK", 0.05)
+    monkeypatch.setattr(streams, "TOKEN_RECHECK_SECONDS", 0.05)
     monkeypatch.setattr(component, "Limits", partial(Limits, write_timeout=2))
     failed, fail = trio.Event(), Exchange.fail
     monkeypatch.setattr(Exchange, "fail", lambda *given: (fail(*given), failed.set()))

@@ -21,7 +21,7 @@ def generator(repository: Path) -> dict[str, Any]:
 def message(generator: dict[str, Any], before: str, **fields: Any) -> str:
     messages = generator["Messages"](before)
     record = create_model("Disk", **{name: (kind, ...) for name, kind in fields.items()})
-    messages.add("Disk", record.model_json_schema(), asked=False)
+    messages.add("Disk", record.model_json_schema(), is_request=False)
     return "\n".join(messages.texts["Disk"])
 
 

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from novacron.boot.analysis import blame
-from novacron.boot.report import Report, finished
+from novacron.boot.report import Report, finish_time
 from tests.boot.reports import failed_report, random_report, retried_report, small_report
 
 REPORTS = [small_report(), retried_report(), failed_report(), random_report(50, 4)]
@@ -18,7 +18,7 @@ def test_wait_work_and_sleep_add_up_to_end_minus_phase_start(report: Report) -> 
     assert len(entries) == sum(1 for record in report.components if record["attempts"])
     for entry in entries:
         record = records[entry.name]
-        end = finished(record)
+        end = finish_time(record)
         assert end is not None
         assert record["phase_started"] is not None
         total = entry.wait + entry.work + entry.sleep + entry.fallback

@@ -93,7 +93,7 @@ def test_efficiency_falls_by_what_a_worse_schedule_cost() -> None:
             component("b", "core", 0.18, 0.20, 0.22),
         ],
     )
-    assert critical_path.limit(report) == pytest.approx(0.02)
+    assert critical_path.lower_bound_seconds(report) == pytest.approx(0.02)
     assert critical_path.efficiency(report) == pytest.approx(0.5)
 
 

@@ -10,7 +10,7 @@ from novacron.boot import events
 from novacron.boot.analysis import blame, critical_path, diff, plot
 from novacron.boot.engine import Engine
 from novacron.boot.registry import Definition
-from novacron.boot.report import Report, finished
+from novacron.boot.report import Report, finish_time
 from novacron.component import Criticality, Phase
 from tests.boot.fakes import QUICK, Broken, Fake, FakeWithFallback, Flaky, Stage, define
 
@@ -73,7 +73,9 @@ async def test_dataflow_is_as_efficient_as_the_graph_allows_and_one_by_one_is_no
     one_by_one = await booted(random_definitions(seed), "sequential")
     assert critical_path.efficiency(dataflow) == pytest.approx(1.0, abs=0.001)
     assert (critical_path.efficiency(one_by_one) or 1.0) < 0.9
-    assert critical_path.limit(one_by_one) == pytest.approx(critical_path.limit(dataflow), rel=0.01)
+    assert critical_path.lower_bound_seconds(one_by_one) == pytest.approx(
+        critical_path.lower_bound_seconds(dataflow), rel=0.01
+    )
 
 
 async def test_retries_are_blamed_to_the_millisecond(autojump_clock: object) -> None:
@@ -83,7 +85,7 @@ async def test_retries_are_blamed_to_the_millisecond(autojump_clock: object) -> 
     assert entries["flaky"].sleep == pytest.approx(3.0, abs=0.001)
     assert entries["flaky"].sleep == pytest.approx(records["flaky"]["retry_sleep"], abs=0.001)
     for name, entry in entries.items():
-        end, began = finished(records[name]), records[name]["phase_started"]
+        end, began = finish_time(records[name]), records[name]["phase_started"]
         assert end is not None
         assert began is not None
         assert entry.total == pytest.approx(end - began, abs=0.001)

@@ -16,7 +16,7 @@ def host() -> Iterator[Host]:
     """An installed host whose node runs."""
     if os.geteuid() != 0:
         pytest.skip("needs root, to run commands as several users")
-    if not rights.may(rights.User(NODE, NODE, ()), __file__, os.R_OK):
+    if not rights.can_access(rights.User(NODE, NODE, ()), __file__, os.R_OK):
         pytest.skip("other users cannot read this checkout")
     # Not tmp_path, which is closed to other users.
     with tempfile.TemporaryDirectory() as top:

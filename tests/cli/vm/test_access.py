@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 
 from novacron.cli.vm.console import Transcript
-from novacron.cli.vm.terminal import Modes, split_at_leave
+from novacron.cli.vm.terminal import TerminalModes, split_at_detach
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import HANG_UP, Answers
+from tests.cli.node.test_status import at
 from tests.cli.streams import Peer
-from tests.cli.test_node import at
 from tests.cli.vm.stand_in import VM, vm_view
 from tests.cli.vm.terminal import COMMAND, Terminal
 
@@ -61,7 +61,7 @@ def test_the_console_takes_every_key_but_one_and_gives_the_terminal_back(
     console.until(b"B\x1a")
     assert b"Ctrl-] to leave" in console.shown
     console.type(b"\x1d")
-    assert console.ends() == 0
+    assert console.valid_until() == 0
     assert console.restored
     assert b"\x1b[?1049l" in console.shown, "the guest had switched to the other screen"
 
@@ -73,7 +73,7 @@ def test_a_signal_leaves_the_terminal_as_it_was(
     console = terminal("vm", "console", "web")
     console.until(b"login: ")
     console.process.send_signal(number)
-    assert console.ends() == 128 + number
+    assert console.valid_until() == 128 + number
     assert console.restored
 
 
@@ -94,7 +94,7 @@ def test_a_console_is_opened_again_when_the_node_is_back(
     console.until(b"meanwhile")
     assert b"login: " not in console.shown, "a console that resumes repeats nothing"
     console.type(b"\x1d")
-    assert console.ends() == 0
+    assert console.valid_until() == 0
     assert console.restored
 
 
@@ -105,7 +105,7 @@ def test_a_machine_that_stops_ends_its_console(
     console = terminal("vm", "console", "web")
     console.until(b"login: ")
     console.type(b"off\r")
-    assert console.ends() == 0
+    assert console.valid_until() == 0
     assert console.restored
     assert b"the console of web was closed" in console.shown
 
@@ -273,16 +273,18 @@ def test_a_console_resumes_behind_what_it_showed(capsys: pytest.CaptureFixture[s
 
 
 def test_what_a_guest_switched_on_is_switched_off() -> None:
-    modes = Modes()
-    modes.follow(b"\x1b[?1049h\x1b[?25l\x1b[>1u text \x1b[?2004h\x1b[?20")
-    modes.follow(b"04l\x1b[?1000;1006h\x1b=")
-    assert modes.undo() == b"\x1b[<u\x1b>\x1b[?1049l\x1b[?1006l\x1b[?1000l\x1b[?25h\x1b[0m"
-    quiet = Modes()
-    quiet.follow(b"login: \x1b[?25l\x1b[?25h")
-    assert quiet.undo() == b"\x1b[0m"
+    modes = TerminalModes()
+    modes.track(b"\x1b[?1049h\x1b[?25l\x1b[>1u text \x1b[?2004h\x1b[?20")
+    modes.track(b"04l\x1b[?1000;1006h\x1b=")
+    assert (
+        modes.reset_sequences() == b"\x1b[<u\x1b>\x1b[?1049l\x1b[?1006l\x1b[?1000l\x1b[?25h\x1b[0m"
+    )
+    quiet = TerminalModes()
+    quiet.track(b"login: \x1b[?25l\x1b[?25h")
+    assert quiet.reset_sequences() == b"\x1b[0m"
 
 
 def test_the_key_that_leaves_is_known_in_every_spelling() -> None:
-    assert split_at_leave(b"abc") == (b"abc", False)
-    assert split_at_leave(b"ab\x1dc") == (b"ab", True)
-    assert split_at_leave(b"\x1b[93;5u") == (b"", True)
+    assert split_at_detach(b"abc") == (b"abc", False)
+    assert split_at_detach(b"ab\x1dc") == (b"ab", True)
+    assert split_at_detach(b"\x1b[93;5u") == (b"", True)

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
+from tests.cli.node.test_status import at
 from tests.cli.streams import Peer
-from tests.cli.test_node import at
 from tests.cli.vm.stand_in import VM, ends, image_view, vm_view
 
 Run = Callable[..., tuple[int, str, str]]

@@ -9,13 +9,13 @@ import pytest
 
 from novacron.cli.stored import ArgumentError
 from novacron.cli.vm.arguments import (
-    image_name,
-    interval,
-    name,
-    publish,
+    parse_image_name,
+    parse_interval,
+    parse_name,
+    parse_ports,
+    parse_ready,
     read_keys,
     read_user_data,
-    ready,
 )
 from tests.cli.vm.stand_in import port
 
@@ -35,7 +35,7 @@ KEY = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGtra2tra2tra2tra2tra2tra2tra2tra2tra
     ],
 )
 def test_published_ports_are_read_as_docker_writes_them(text: str, ports: object) -> None:
-    assert publish(text) == ports
+    assert parse_ports(text) == ports
 
 
 @pytest.mark.parametrize(
@@ -51,33 +51,33 @@ def test_published_ports_are_read_as_docker_writes_them(text: str, ports: object
 )
 def test_a_port_that_is_none_is_answered_with_an_example(text: str, hint: str) -> None:
     with pytest.raises(argparse.ArgumentTypeError) as caught:
-        publish(text)
+        parse_ports(text)
     assert hint in str(caught.value)
 
 
 def test_names_are_judged_here_with_one_that_would_do() -> None:
-    assert name("web-1.example") == "web-1.example"
+    assert parse_name("web-1.example") == "web-1.example"
     with pytest.raises(argparse.ArgumentTypeError, match="for example web-1"):
-        name("web_1")
+        parse_name("web_1")
     with pytest.raises(argparse.ArgumentTypeError, match="letters, digits"):
-        name("")
+        parse_name("")
 
 
 def test_a_file_as_an_image_is_told_how_to_import_it() -> None:
-    assert image_name("debian-12") == "debian-12"
+    assert parse_image_name("debian-12") == "debian-12"
     with pytest.raises(argparse.ArgumentTypeError, match=r"novacron image import \./a\.qcow2"):
-        image_name("./a.qcow2")
+        parse_image_name("./a.qcow2")
 
 
 def test_ready_is_one_of_three() -> None:
-    assert [ready(text) for text in ("started", "Agent", "tcp:22")] == [
+    assert [parse_ready(text) for text in ("started", "Agent", "tcp:22")] == [
         "started",
         "agent",
         "tcp:22",
     ]
     for text in ("22", "tcp:0", "tcp:70000"):
         with pytest.raises(argparse.ArgumentTypeError, match="tcp:22"):
-            ready(text)
+            parse_ready(text)
 
 
 def test_keys_are_read_from_whatever_holds_them(
@@ -123,7 +123,7 @@ def test_user_data_are_read_however_they_were_saved(tmp_path: Path) -> None:
 
 def test_an_interval_has_a_unit_and_limits() -> None:
     typed = ("5m", " 5 Min ", "1h30m", "1s", "7d", "OFF", "0")
-    assert [interval(text) for text in typed] == [300, 300, 5400, 1, 604800, 0, 0]
+    assert [parse_interval(text) for text in typed] == [300, 300, 5400, 1, 604800, 0, 0]
     for text in ("5", "", "400ms", "8d", "-5m", "often"):
         with pytest.raises(argparse.ArgumentTypeError, match="from 1s to 7d with its unit"):
-            interval(text)
+            parse_interval(text)

@@ -12,7 +12,7 @@ import pytest
 
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
-from tests.cli.test_node import at
+from tests.cli.node.test_status import at
 from tests.cli.vm.stand_in import TASK, VM, ends, image_view, port, vm_view
 from tests.cli.vm.test_arguments import KEY
 
@@ -198,7 +198,7 @@ def test_an_interruption_leaves_the_task_alone_and_says_how_to_end_it(
         raise KeyboardInterrupt
 
     ends(rest, VMS)
-    monkeypatch.setattr("novacron.cli.follower.Follower.get", interrupt)
+    monkeypatch.setattr("novacron.cli.follower.RetryingClient.get", interrupt)
     status, out, err = run("vm", "create", "web", "--image", "i", *at(node))
     assert (status, out) == (130, "")
     assert "still running as task 7a7a1234" in err

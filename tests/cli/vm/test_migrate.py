@@ -6,11 +6,11 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from novacron.cli.task_progress import words
-from novacron.cli.vm.migrate import moved
+from novacron.cli.task_progress import format_progress
+from novacron.cli.vm.migrate import format_migration
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
-from tests.cli.test_node import at
+from tests.cli.node.test_status import at
 from tests.cli.vm.stand_in import task_view
 
 Run = Callable[..., tuple[int, str, str]]
@@ -89,7 +89,7 @@ def test_progress_has_rounds_bytes_rate_and_end() -> None:
         "per_second": 85.0 * MIB,
         "seconds_left": 3.04,
     }
-    assert words(task_view("vm.migrate", progress=progress)) == (
+    assert format_progress(task_view("vm.migrate", progress=progress)) == (
         "vm.migrate web: sending its memory, round 2, 120 MiB of 192 MiB, 85.0 MiB/s, 3.0 s left"
     )
 
@@ -101,7 +101,9 @@ def test_a_range_and_a_promise(run: Run, node: DataDirectory, rest: Answers) -> 
     assert "in 8 to 11 s," in out
     assert "promised   yes" in out
     came = told | {"early_seconds": -2.0, "floor_bps": MIB, "rate_bps": 2 * MIB}
-    said = moved({"subject": "web", "result": {"node": "b", "seconds": 14, "promise": came}})
+    said = format_migration(
+        {"subject": "web", "result": {"node": "b", "seconds": 14, "promise": came}}
+    )
     assert said.endswith(
         "promised in 8 to 11 s; 2.0 s AFTER its deadline; 2.0 MiB/s, with a floor of 1.0 MiB/s"
     )

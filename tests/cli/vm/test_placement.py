@@ -9,7 +9,7 @@ import pytest
 
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
-from tests.cli.test_node import at
+from tests.cli.node.test_status import at
 from tests.cli.vm.stand_in import TASK, ends, vm_view
 
 Run = Callable[..., tuple[int, str, str]]

@@ -8,10 +8,10 @@ from collections.abc import Callable
 
 import pytest
 
-from novacron.cli.watch import redrawn
+from novacron.cli.watch import redraw
 from novacron.data_directory import DataDirectory
 from tests.cli.conftest import Answers
-from tests.cli.test_node import at
+from tests.cli.node.test_status import at
 from tests.cli.vm.stand_in import TASK, ends, port, task_view, vm_view
 
 Run = Callable[..., tuple[int, str, str]]
@@ -93,8 +93,8 @@ def test_a_watched_list_is_printed_when_it_changes(
 
 def test_on_a_terminal_it_is_drawn_over_itself_and_fits() -> None:
     size = os.terminal_size((8, 4))
-    assert redrawn("a\nb", 0, size) == ("a\x1b[K\nb\x1b[K\n\x1b[J", 2)
-    text, drawn = redrawn("a long line\nb\nc\nd\ne", 2, size)
+    assert redraw("a\nb", 0, size) == ("a\x1b[K\nb\x1b[K\n\x1b[J", 2)
+    text, drawn = redraw("a long line\nb\nc\nd\ne", 2, size)
     assert text.startswith("\x1b[2Aa long l\x1b[K\nb\x1b[K\n… 3 more")
     assert drawn == 3
 

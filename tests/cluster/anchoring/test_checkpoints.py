@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 import trio
 
-from novacron.cluster import checkpoints
-from novacron.cluster.checkpoints import Checkpoints, CheckpointTable
+from novacron.cluster.anchoring import checkpoints
+from novacron.cluster.anchoring.checkpoints import Checkpoints, CheckpointTable
 from novacron.database.component import Database
 from novacron.database.schema import SQLITE_SNAPSHOT
 from novacron.database.store import DatabaseUnavailableError
@@ -82,12 +82,12 @@ async def node(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[
 
 
 async def test_the_end_of_the_log_is_noted_when_something_was_recorded(node: Node) -> None:
-    assert not await node.anchors.anchor()
+    assert not await node.anchors.add_checkpoint()
     node.record("a", "b")
-    assert await node.anchors.anchor()
-    assert not await node.anchors.anchor()
+    assert await node.anchors.add_checkpoint()
+    assert not await node.anchors.add_checkpoint()
     node.record("c")
-    assert await node.anchors.anchor()
+    assert await node.anchors.add_checkpoint()
     hashes = node.hashes()
     assert await node.rows() == [(2, hashes[2]), (3, hashes[3])]
     newest = AuditCheckpoint(NODE_ID, 3, hashes[3], node.clock.time)
@@ -95,7 +95,7 @@ async def test_the_end_of_the_log_is_noted_when_something_was_recorded(node: Nod
     assert (await table.newest(NODE_ID))[0] == newest
     assert await table.newest("") == [newest]
     assert node.anchors.statistics()["last_seq"] == 3
-    assert node.anchors.misfits == {}
+    assert node.anchors.conflicts == {}
 
 
 async def test_what_another_process_recorded_is_anchored_too(node: Node) -> None:
@@ -103,7 +103,7 @@ async def test_what_another_process_recorded_is_anchored_too(node: Node) -> None
     beside = AuditLog(node.directory)
     beside.append_blocking("token.create", "cli:root", "b")
     beside.close_blocking()
-    assert await node.anchors.anchor()
+    assert await node.anchors.add_checkpoint()
     assert [seq for seq, _ in await node.rows()] == [2]
 
 
@@ -111,9 +111,9 @@ async def test_a_database_that_is_away_is_told_and_tried_again(node: Node) -> No
     node.record("a")
     node.database.away = True
     with pytest.raises(DatabaseUnavailableError):
-        await node.anchors.anchor()
+        await node.anchors.add_checkpoint()
     node.database.away = False
-    assert await node.anchors.anchor()
+    assert await node.anchors.add_checkpoint()
     assert [seq for seq, _ in await node.rows()] == [1]
 
 
@@ -121,18 +121,18 @@ async def test_a_log_that_was_made_anew_between_two_starts_is_reported_once(
     node: Node, caplog: pytest.LogCaptureFixture
 ) -> None:
     node.record("a", "b", "c")
-    await node.anchors.anchor()
+    await node.anchors.add_checkpoint()
     before = await node.rows()
     node.stop()
     rewrite(node.directory, lambda record: record.update(actor="somebody"))
     node.start()
-    await node.anchors.anchor()
+    await node.anchors.add_checkpoint()
     node.record("d")
-    await node.anchors.anchor()
+    await node.anchors.add_checkpoint()
     (told,) = [record for record in caplog.records if record.levelname == "ERROR"]
     assert "record 3, anchored at 2027" in told.getMessage()
     assert before[0][1] in told.getMessage()
-    ((anchor, why),) = node.anchors.misfits.items()
+    ((anchor, why),) = node.anchors.conflicts.items()
     assert (anchor.seq, anchor.hash) == before[0]
     assert "made anew" in why
     (recorded,) = [r for r in records(node.directory) if r["action"] == "audit.anchor_conflict"]
@@ -145,34 +145,34 @@ async def test_a_log_that_was_made_anew_between_two_starts_is_reported_once(
 
 async def test_a_log_that_is_made_anew_while_the_node_runs_is_reported(node: Node) -> None:
     node.record("a", "b", "c")
-    await node.anchors.anchor()
+    await node.anchors.add_checkpoint()
     rewrite(node.directory, lambda record: record.update(actor="somebody"))
     node.record("d")
-    await node.anchors.anchor()
-    assert [anchor.seq for anchor in node.anchors.misfits] == [3]
+    await node.anchors.add_checkpoint()
+    assert [anchor.seq for anchor in node.anchors.conflicts] == [3]
 
 
 async def test_a_log_that_ends_before_its_newest_anchor_is_reported(node: Node) -> None:
     node.record("a", "b", "c")
-    await node.anchors.anchor()
+    await node.anchors.add_checkpoint()
     node.stop()
     cut(node.directory, 1)
     node.start()
-    await node.anchors.anchor()
-    assert ["its end was cut off" in why for why in node.anchors.misfits.values()] == [True]
+    await node.anchors.add_checkpoint()
+    assert ["its end was cut off" in why for why in node.anchors.conflicts.values()] == [True]
 
 
 async def test_a_record_that_went_because_it_was_old_contradicts_nothing(node: Node) -> None:
     node.record("a")
-    await node.anchors.anchor()
+    await node.anchors.add_checkpoint()
     node.stop()
     node.log = AuditLog(node.directory, max_bytes=600, keep_files=1, now=node.clock)
     node.log.open_blocking()
     node.record("b", "c", "d")
     assert records(node.directory)[0]["seq"] > 1
     anchors = Checkpoints(node.database, node.log, NODE_ID, now=node.clock)
-    assert await anchors.anchor()
-    assert anchors.misfits == {}
+    assert await anchors.add_checkpoint()
+    assert anchors.conflicts == {}
 
 
 async def test_another_hash_of_the_same_record_is_kept_beside_and_reported(node: Node) -> None:
@@ -181,8 +181,8 @@ async def test_another_hash_of_the_same_record_is_kept_beside_and_reported(node:
     false = AuditCheckpoint(NODE_ID, 2, "f" * 64, node.clock.time)
     assert await table.add(false)
     assert not await table.add(false)
-    await node.anchors.anchor()
-    assert list(node.anchors.misfits) == [false]
+    await node.anchors.add_checkpoint()
+    assert list(node.anchors.conflicts) == [false]
     rows = await node.rows()
     assert (2, "f" * 64) in rows
     # The report is a record of its own, and the end of what is anchored.
@@ -192,13 +192,13 @@ async def test_another_hash_of_the_same_record_is_kept_beside_and_reported(node:
 async def test_a_flood_of_false_anchors_is_reported_up_to_a_limit(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checkpoints, "MISFIT_LIMIT", 2)
+    monkeypatch.setattr(checkpoints, "MAX_CONFLICTS", 2)
     node.record("a")
     for seq in range(10, 15):
         await CheckpointTable(node.database).add(AuditCheckpoint(NODE_ID, seq, "f" * 64, 0.0))
-    await node.anchors.anchor()
-    await node.anchors.anchor()
-    assert [anchor.seq for anchor in node.anchors.misfits] == [10, 11]
+    await node.anchors.add_checkpoint()
+    await node.anchors.add_checkpoint()
+    assert [anchor.seq for anchor in node.anchors.conflicts] == [10, 11]
     assert [record["seq"] for record in records(node.directory)] == [1, 2, 3]
 
 
@@ -206,8 +206,8 @@ async def test_the_anchors_of_other_nodes_are_nobodys_business(node: Node) -> No
     table = CheckpointTable(node.database)
     await table.add(AuditCheckpoint(OTHER_ID, 99, "f" * 64, node.clock.time))
     node.record("a")
-    await node.anchors.anchor()
-    assert node.anchors.misfits == {}
+    await node.anchors.add_checkpoint()
+    assert node.anchors.conflicts == {}
     assert {anchor.node_id for anchor in await table.newest("")} == {NODE_ID, OTHER_ID}
     assert [anchor.seq for anchor in await table.newest(OTHER_ID)] == [99]
 
@@ -215,11 +215,11 @@ async def test_the_anchors_of_other_nodes_are_nobodys_business(node: Node) -> No
 async def test_the_oldest_anchors_of_the_node_go(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(checkpoints, "KEPT", 3)
+    monkeypatch.setattr(checkpoints, "MAX_CHECKPOINTS", 3)
     await CheckpointTable(node.database).add(AuditCheckpoint(OTHER_ID, 1, "f" * 64, 0.0))
     for target in "abcde":
         node.record(target)
-        await node.anchors.anchor()
+        await node.anchors.add_checkpoint()
     assert [seq for seq, _ in await node.rows()] == [3, 4, 5]
     assert len(await CheckpointTable(node.database).newest(OTHER_ID)) == 1
     # The role here owns the table: nothing keeps it from more.
@@ -228,7 +228,7 @@ async def test_the_oldest_anchors_of_the_node_go(
 
 async def test_damage_below_an_anchor_is_reported_and_the_log_goes_on(node: Node) -> None:
     node.record("a")
-    await node.anchors.anchor()
+    await node.anchors.add_checkpoint()
     (path,) = node.directory.audit.glob("*.jsonl")
     node.record("b")
     lines = path.read_bytes().splitlines(keepends=True)
@@ -238,5 +238,5 @@ async def test_damage_below_an_anchor_is_reported_and_the_log_goes_on(node: Node
         + b"\n"
         + lines[1]
     )
-    assert await node.anchors.anchor()
-    assert ["damaged" in why for why in node.anchors.misfits.values()] == [True]
+    assert await node.anchors.add_checkpoint()
+    assert ["damaged" in why for why in node.anchors.conflicts.values()] == [True]

@@ -11,7 +11,12 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from novacron.cluster.checkpointer import AGAIN, FIRST, OVERDUE, Checkpointer
+from novacron.cluster.anchoring.checkpointer import (
+    INITIAL_DELAY_SECONDS,
+    MAX_MISSED_INTERVALS,
+    RETRY_SECONDS,
+    Checkpointer,
+)
 from novacron.component import HealthDepth, HealthState
 from novacron.config.schema import DatabaseSettings, SecuritySettings
 from novacron.database import Database
@@ -109,7 +114,7 @@ async def test_the_first_anchor_waits_for_the_boot_and_the_others_for_the_interv
 ) -> None:
     async with running(tmp_path / "node") as node:
         node.record()
-        await pass_seconds(FIRST - 2)
+        await pass_seconds(INITIAL_DELAY_SECONDS - 2)
         assert node.table.rows == []
         await pass_seconds(2)
         assert len(node.table.rows) == 1
@@ -126,17 +131,17 @@ async def test_a_database_that_is_away_is_warned_of_once_and_degrades_after_thre
     async with running(tmp_path / "node") as node:
         node.table.away = True
         node.record()
-        await pass_seconds(FIRST + 3 * AGAIN)
+        await pass_seconds(INITIAL_DELAY_SECONDS + 3 * RETRY_SECONDS)
         assert node.table.tried >= 3
         assert await node.health() == (HealthState.HEALTHY, "")
-        await pass_seconds(OVERDUE * INTERVAL)
+        await pass_seconds(MAX_MISSED_INTERVALS * INTERVAL)
         state, message = await node.health()
         assert state is HealthState.DEGRADED
         assert "was not anchored for" in message
         assert "connection refused" in message
         assert len([record for record in caplog.records if record.levelname == "WARNING"]) == 1
         node.table.away = False
-        await pass_seconds(AGAIN)
+        await pass_seconds(RETRY_SECONDS)
         assert await node.health() == (HealthState.HEALTHY, "")
         assert [row["seq"] for row in node.table.rows] == [1]
 

@@ -6,7 +6,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.cluster.fence.core import EARLY, EVERY, GAP, LATE, TERM, Standstill, Term, lost
+from novacron.cluster.fence.core import (
+    HEARTBEAT_SECONDS,
+    LEASE_SECONDS,
+    MAX_POLL_GAP_SECONDS,
+    STOP_MARGIN_SECONDS,
+    TAKEOVER_MARGIN_SECONDS,
+    HeartbeatMonitor,
+    Lease,
+    fenceable_nodes,
+)
 
 seconds = st.floats(0, 6)
 
@@ -26,60 +35,60 @@ def test_when_another_takes_over_the_owner_has_stopped(
     now = 0.0
     for delay, answered in answers:
         beats.append((now, now + delay / 2, answered))
-        now += max(EVERY, delay)
-    seen, now = Standstill(), 0.0
+        now += max(HEARTBEAT_SECONDS, delay)
+    seen, now = HeartbeatMonitor(), 0.0
     for pause in looks:
         now += pause
         theirs = ahead + rate * now
         # One that comes later is refused: the change that takes over keeps the node from renewing.
         counted = [(sent, answered) for sent, arrived, answered in beats if arrived <= now]
-        seen.saw(theirs, len(counted))
-        if seen.may_take(theirs):
-            term = Term()
+        seen.observe(theirs, len(counted))
+        if seen.is_expired(theirs):
+            term = Lease()
             for sent, answered in counted:
                 if answered:
-                    term.renewed(sent)
-            assert term.left(now) <= 0
+                    term.renew(sent)
+            assert term.seconds_left(now) <= 0
 
 
 def test_a_term_counts_from_before_it_was_asked_for() -> None:
-    term = Term()
-    assert term.left(0.0) <= 0
-    term.renewed(100.0)
-    assert term.left(100.0) == TERM - EARLY
-    term.renewed(99.0)
-    assert term.left(100.0) == TERM - EARLY
+    term = Lease()
+    assert term.seconds_left(0.0) <= 0
+    term.renew(100.0)
+    assert term.seconds_left(100.0) == LEASE_SECONDS - STOP_MARGIN_SECONDS
+    term.renew(99.0)
+    assert term.seconds_left(100.0) == LEASE_SECONDS - STOP_MARGIN_SECONDS
     term.end()
-    assert term.left(100.0) <= 0
+    assert term.seconds_left(100.0) <= 0
 
 
 @pytest.mark.parametrize("broken_by", ["another counter", "a gap"])
 def test_whatever_breaks_the_standstill_begins_the_count_anew(broken_by: str) -> None:
-    seen = Standstill()
+    seen = HeartbeatMonitor()
     now = 0.0
-    while now < TERM + LATE - 1:
-        seen.saw(now, 7)
+    while now < LEASE_SECONDS + TAKEOVER_MARGIN_SECONDS - 1:
+        seen.observe(now, 7)
         now += 1
-    assert not seen.may_take(now)
+    assert not seen.is_expired(now)
     if broken_by == "a gap":
-        now += GAP + 0.1
-        assert seen.seconds(now) == 0
-        seen.saw(now, 7)
+        now += MAX_POLL_GAP_SECONDS + 0.1
+        assert seen.silent_seconds(now) == 0
+        seen.observe(now, 7)
     else:
-        seen.saw(now, 8)
+        seen.observe(now, 8)
     begin = now
-    while not seen.may_take(now):
+    while not seen.is_expired(now):
         now += 1
-        seen.saw(now, 7 if broken_by == "a gap" else 8)
-    assert now - begin >= TERM + LATE
+        seen.observe(now, 7 if broken_by == "a gap" else 8)
+    assert now - begin >= LEASE_SECONDS + TAKEOVER_MARGIN_SECONDS
 
 
 def test_half_of_the_nodes_are_never_taken_for_lost() -> None:
-    assert lost({"c"}, {"c"}, set("abc")) == {"c"}
-    assert lost({"b"}, {"b"}, set("ab")) == frozenset()
-    assert lost({"c", "d"}, set(), set("abcd")) == frozenset()
-    assert lost({"d", "e"}, {"d"}, set("abcde")) == {"d", "e"}
+    assert fenceable_nodes({"c"}, {"c"}, set("abc")) == {"c"}
+    assert fenceable_nodes({"b"}, {"b"}, set("ab")) == frozenset()
+    assert fenceable_nodes({"c", "d"}, set(), set("abcd")) == frozenset()
+    assert fenceable_nodes({"d", "e"}, {"d"}, set("abcde")) == {"d", "e"}
 
 
 def test_those_that_fail_together_are_counted_before_the_first_is_taken_over_from() -> None:
-    assert lost({"e"}, {"c", "d", "e"}, set("abcde")) == frozenset()
+    assert fenceable_nodes({"e"}, {"c", "d", "e"}, set("abcde")) == frozenset()

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from novacron.cluster.fence.core import EVERY, LATE, TERM
-from novacron.cluster.fence.heart import Heart, Lookout
+from novacron.cluster.fence.core import HEARTBEAT_SECONDS, LEASE_SECONDS, TAKEOVER_MARGIN_SECONDS
+from novacron.cluster.fence.heartbeat import FailureDetector, Heartbeat
 from novacron.cluster.fence.owners import Owner, Owners
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
-from novacron.cluster.state.errors import StateAwayError
+from novacron.cluster.state.errors import StateUnavailableError
 from novacron.data_directory import DataDirectory
 
 
@@ -30,8 +30,8 @@ class Node:
         def now() -> float:
             return clock[0] + ahead
 
-        self.heart = Heart(self.store, name, self._fenced, now)
-        self.lookout = Lookout(self.store, name, now, lambda: self.removed)
+        self.heart = Heartbeat(self.store, name, self._fenced, now)
+        self.detector = FailureDetector(self.store, name, now, lambda: self.removed)
         self.owners = Owners(self.store, name, "owner/")
         self.now = now
 
@@ -42,7 +42,7 @@ class Node:
     @property
     def runs(self) -> bool:
         """Whether it may run what it owns."""
-        return self.heart.term.left(self.now()) > 0
+        return self.heart.lease.seconds_left(self.now()) > 0
 
 
 class Cluster:
@@ -55,12 +55,12 @@ class Cluster:
 
     async def pass_time(self, seconds: float, *beating: Node) -> None:
         """Everybody looks, and *beating* nodes renew."""
-        for _ in range(int(seconds / EVERY)):
-            self.clock[0] += EVERY
+        for _ in range(int(seconds / HEARTBEAT_SECONDS)):
+            self.clock[0] += HEARTBEAT_SECONDS
             for node in beating:
-                await node.heart.beat()
+                await node.heart.send()
             for node in self.nodes:
-                await node.lookout.look()
+                await node.detector.poll()
 
 
 @pytest.fixture
@@ -79,29 +79,29 @@ async def opened(root: Path) -> AsyncIterator[EmbeddedState]:
 
 async def test_what_a_lost_node_owned_is_taken_once_and_it_learns_of_that(cluster: Cluster) -> None:
     a, b, c = cluster.nodes
-    await cluster.pass_time(2 * EVERY, a, b, c)
+    await cluster.pass_time(2 * HEARTBEAT_SECONDS, a, b, c)
     token = await a.owners.claim("web")
     assert token is not None
     assert await b.owners.claim("web") is None
     assert a.runs
     while a.runs:
-        assert b.lookout.lost() == frozenset()
-        assert await b.lookout.fence("a") is None
-        await cluster.pass_time(EVERY, b, c)
-    await cluster.pass_time(TERM + LATE, b, c)
-    assert b.lookout.lost() == c.lookout.lost() == {"a"}
-    fence = await b.lookout.fence("a")
+        assert b.detector.failed_nodes() == frozenset()
+        assert await b.detector.fence("a") is None
+        await cluster.pass_time(HEARTBEAT_SECONDS, b, c)
+    await cluster.pass_time(LEASE_SECONDS + TAKEOVER_MARGIN_SECONDS, b, c)
+    assert b.detector.failed_nodes() == c.detector.failed_nodes() == {"a"}
+    fence = await b.detector.fence("a")
     assert fence is not None
     owner = await b.owners.find("web")
     assert owner == Owner("a", token)
-    taken = await b.owners.take("web", owner, fence)
+    taken = await b.owners.take_over("web", owner, fence)
     assert taken is not None
     assert taken > token
-    assert await c.owners.take("web", owner, fence) is None
+    assert await c.owners.take_over("web", owner, fence) is None
 
     # It comes back: it hears that it was fenced before it has a term again.
     assert (a.fences, a.runs) == (0, False)
-    await a.heart.beat()
+    await a.heart.send()
     assert (a.fences, a.runs_when_fenced, a.runs) == (1, False, True)
     assert await a.owners.find("web") == Owner("b", taken)
     assert not await a.owners.release("web", token)
@@ -109,50 +109,50 @@ async def test_what_a_lost_node_owned_is_taken_once_and_it_learns_of_that(cluste
     assert await a.owners.claim("db") is not None
     found = await a.owners.find("db")
     assert found is not None
-    assert await b.owners.take("db", found, fence) is None
+    assert await b.owners.take_over("db", found, fence) is None
 
 
 async def test_more_than_half_that_fall_silent_are_left_alone(cluster: Cluster) -> None:
     a, b, c = cluster.nodes
-    await cluster.pass_time(2 * EVERY, a, b, c)
-    await cluster.pass_time(3 * TERM, a)
-    assert a.lookout.lost() == frozenset()
-    assert await a.lookout.fence("b") is None
+    await cluster.pass_time(2 * HEARTBEAT_SECONDS, a, b, c)
+    await cluster.pass_time(3 * LEASE_SECONDS, a)
+    assert a.detector.failed_nodes() == frozenset()
+    assert await a.detector.fence("b") is None
 
 
 async def test_a_node_that_does_not_reach_the_state_stops_in_time(tmp_path: Path) -> None:
     async with opened(tmp_path) as state:
         cluster = Cluster(state)
         a = cluster.nodes[0]
-        await a.heart.beat()
+        await a.heart.send()
         state.frozen = True
         while a.runs:
-            assert cluster.clock[0] < TERM
-            cluster.clock[0] += EVERY
+            assert cluster.clock[0] < LEASE_SECONDS
+            cluster.clock[0] += HEARTBEAT_SECONDS
             # Its own clock decides, however long the attempt took.
         state.frozen = False
-        await a.heart.beat()
+        await a.heart.send()
         assert a.runs
         assert a.fences == 0
 
 
 async def test_a_heartbeat_without_an_answer_ends_nothing(cluster: Cluster) -> None:
     a = cluster.nodes[0]
-    await a.heart.beat()
+    await a.heart.send()
     commit = a.store.commit
 
     async def lose_answer(*arguments: object, **named: object) -> None:
         await commit(*arguments, **named)  # type: ignore[arg-type]
-        raise StateAwayError("no answer")
+        raise StateUnavailableError("no answer")
 
     a.store.commit = lose_answer  # type: ignore[assignment, method-assign]
-    with pytest.raises(StateAwayError):
-        await a.heart.beat()
+    with pytest.raises(StateUnavailableError):
+        await a.heart.send()
     a.store.commit = commit  # type: ignore[method-assign]
-    before = a.heart.term.left(0.0)
-    cluster.clock[0] += EVERY
-    await a.heart.beat()
-    assert a.heart.term.left(0.0) == before + EVERY
+    before = a.heart.lease.seconds_left(0.0)
+    cluster.clock[0] += HEARTBEAT_SECONDS
+    await a.heart.send()
+    assert a.heart.lease.seconds_left(0.0) == before + HEARTBEAT_SECONDS
     assert a.fences == 0
 
 
@@ -161,9 +161,9 @@ async def test_a_removed_node_does_not_put_the_next_loss_in_doubt(tmp_path: Path
         cluster = Cluster(state)
         cluster.nodes.append(Node("reinstalled", state, cluster.clock, 0.0))
         a, b, c, reinstalled = cluster.nodes
-        await cluster.pass_time(2 * EVERY, a, b, c, reinstalled)
+        await cluster.pass_time(2 * HEARTBEAT_SECONDS, a, b, c, reinstalled)
         a.removed.add("c")
-        assert await a.lookout.fence("c", sure=True) is None, "its lease is not over"
-        await cluster.pass_time(2 * TERM, a, reinstalled)
-        assert reinstalled.lookout.doubtful() == {"b", "c"}
-        assert a.lookout.lost() == {"b", "c"}
+        assert await a.detector.fence("c", confirmed=True) is None, "its lease is not over"
+        await cluster.pass_time(2 * LEASE_SECONDS, a, reinstalled)
+        assert reinstalled.detector.unconfirmed_nodes() == {"b", "c"}
+        assert a.detector.failed_nodes() == {"b", "c"}

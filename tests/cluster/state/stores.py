@@ -14,7 +14,7 @@ from bench.servers.etcd import EtcdCluster
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.engine import Engine
 from novacron.cluster.state.etcd.connection import Address
-from novacron.cluster.state.etcd.engine import EtcdEngine, found_state
+from novacron.cluster.state.etcd.engine import EtcdEngine, init_state
 from novacron.cluster.state.etcd.member import Member
 from novacron.cluster.state.gossip.store import GossipStore
 from novacron.cluster.state.messages import READ, WATCH, WRITE
@@ -65,7 +65,7 @@ async def asking(engine: Engine, *, voter: bool = True) -> AsyncIterator[StateCl
 async def etcd_store(etcd: EtcdCluster) -> AsyncIterator[StateClient]:
     """A client of its own, with every member to choose from."""
     members = [Member(Address(member.client)) for member in etcd.members]
-    await found_state(members[0])
+    await init_state(members[0])
     engines = [EtcdEngine(member) for member in members]
     try:
         yield StateClient(f"test-{uuid.uuid4()}", lambda: engines)
@@ -89,7 +89,9 @@ async def gossiping(
             await node.start(nursery)
             for other in nodes[:number]:
                 await node.network.reach(other.address)
-        await until(lambda: all(len(store.exchange.connected()) == count - 1 for store in stores))
+        await until(
+            lambda: all(len(store.exchange.connected_peers()) == count - 1 for store in stores)
+        )
         for store in stores:
             nursery.start_soon(store.exchange.run)
         yield stores, [node.network for node in nodes]

@@ -12,7 +12,7 @@ from novacron.cluster.state import backup, backup_file
 from novacron.cluster.state.backup_file import Backup
 from novacron.cluster.state.errors import BackupInvalidError, VoterRequiredError
 from novacron.cluster.state.service import Service
-from novacron.cluster.state.store import STARTED_OVER
+from novacron.cluster.state.store import STARTED_OVER_KEY
 from tests.cluster.state.nodes import state_nodes
 from tests.network.conftest import until
 
@@ -60,10 +60,10 @@ async def content(service: Service) -> dict[str, bytes]:
 async def test_a_restore_adds_missing_records_in_a_new_epoch(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, voters: int
 ) -> None:
-    monkeypatch.setattr(backup, "PART_BYTES", 1000)
+    monkeypatch.setattr(backup, "CHUNK_BYTES", 1000)
     async with state_nodes(tmp_path, 2, voters=voters) as nodes:
         voter, other = (node.service for node in nodes)
-        await until(lambda: (k := other.keepers.current) and (voters == 1 or k.copies))
+        await until(lambda: (k := other.voter_list.current) and (voters == 1 or k.copies))
         for key, value in SAVED.items():
             await voter.store.put(key, value)
         data = await download(other)
@@ -86,11 +86,11 @@ async def test_a_restore_adds_missing_records_in_a_new_epoch(
         assert (await other.store.put("c/images/later", b"")).epoch > before.epoch
         await until(lambda: reloads and "c/images/later" in voter.collections.records())
         if voters > 1:
-            await until(lambda: (k := other.keepers.current) and k.epoch > before.epoch)
+            await until(lambda: (k := other.voter_list.current) and k.epoch > before.epoch)
             assert other.voter.running
             assert not list(other.directory.root.glob("quarantine/*"))
 
-        await voter.store.put(STARTED_OVER, b"since")
+        await voter.store.put(STARTED_OVER_KEY, b"since")
         assert (await restore(voter, data, dry_run=True))["tokens_left_out"] == 1
         assert (await restore(voter, data, with_tokens=True))["restored"] == {"api-tokens": 1}
         with pytest.raises(BackupInvalidError, match="another cluster"):

@@ -13,7 +13,11 @@ import trio
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import Commit, Outcome, Ticket
-from novacron.cluster.state.errors import StateAwayError, StateInvalidError, StateUnknownError
+from novacron.cluster.state.errors import (
+    StateInvalidError,
+    StateUnavailableError,
+    StateUnknownError,
+)
 from novacron.cluster.state.store import Delete, Expect, Put
 from novacron.data_directory import DataDirectory
 
@@ -120,7 +124,7 @@ async def test_another_goes_on_where_the_one_that_drives_gives_up(state: Embedde
     async def put(key: str, within: float) -> None:
         try:
             told.append((key, (await store.put(key, b"v", within=within)).epoch > 0))
-        except (StateAwayError, StateUnknownError) as exc:
+        except (StateUnavailableError, StateUnknownError) as exc:
             told.append((key, type(exc)))
 
     async with trio.open_nursery() as nursery:
@@ -130,7 +134,7 @@ async def test_another_goes_on_where_the_one_that_drives_gives_up(state: Embedde
             await trio.sleep(0.01)
         line.open.set()
     assert sorted(told, key=str)[1:] == [("k1", True), ("k2", True), ("k3", True)]
-    assert told[0] in (("k0", StateUnknownError), ("k0", StateAwayError))
+    assert told[0] in (("k0", StateUnknownError), ("k0", StateUnavailableError))
 
 
 async def test_what_is_refused_for_good_is_told_to_each(state: EmbeddedState) -> None:

@@ -16,7 +16,7 @@ from bench.servers.etcd import EtcdCluster
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.etcd.connection import Address
-from novacron.cluster.state.etcd.engine import EtcdEngine, found_state
+from novacron.cluster.state.etcd.engine import EtcdEngine, init_state
 from novacron.cluster.state.etcd.member import Member
 from novacron.cluster.state.gossip.store import PREFIX, prefix_of
 from novacron.cluster.state.hybrid import HybridStore
@@ -61,7 +61,7 @@ async def remote(root: Path, etcd: EtcdCluster) -> AsyncIterator[StateStore]:
 async def remote_raft(root: Path, etcd: EtcdCluster) -> AsyncIterator[StateStore]:
     """By way of a voter."""
     member = Member(Address(etcd.members[0].client))
-    await found_state(member)
+    await init_state(member)
     async with asking(EtcdEngine(member)) as store:
         yield store
     await member.aclose()

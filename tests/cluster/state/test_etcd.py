@@ -11,19 +11,19 @@ import trio
 from bench.servers.etcd import EtcdCluster
 from novacron.cluster.state.client import StateClient
 from novacron.cluster.state.embedded import EmbeddedState
-from novacron.cluster.state.engine import NEVER, Ticket
+from novacron.cluster.state.engine import ZERO_REVISION, Ticket
 from novacron.cluster.state.errors import (
-    StateAwayError,
     StateCompactedError,
     StateFullError,
+    StateUnavailableError,
     StateUnknownError,
 )
-from novacron.cluster.state.etcd.access import outside_members
-from novacron.cluster.state.etcd.connection import Address, read_answer
-from novacron.cluster.state.etcd.engine import EtcdEngine, found_state
+from novacron.cluster.state.etcd.access import external_members
+from novacron.cluster.state.etcd.connection import Address, parse_response
+from novacron.cluster.state.etcd.engine import EtcdEngine, init_state
 from novacron.cluster.state.etcd.member import Member
-from novacron.cluster.state.voters.handover import move
-from novacron.cluster.state.voters.upkeep import make_room
+from novacron.cluster.state.voters.handover import copy_to_etcd
+from novacron.cluster.state.voters.maintenance import reclaim_space
 from novacron.config.dwcp import AssSettings
 from novacron.data_directory import DataDirectory
 from tests.cluster.state.stores import etcd_store
@@ -57,7 +57,7 @@ async def test_a_membership_change_without_a_response_times_out(monkeypatch) -> 
         with pytest.raises(StateUnknownError):
             await member.add_learner("http://127.0.0.1:1")
         with pytest.raises(StateUnknownError):
-            await member.update(1, "http://127.0.0.1:1")
+            await member.update_peer_url(1, "http://127.0.0.1:1")
 
 
 async def test_a_full_etcd_says_so_and_is_given_room() -> None:
@@ -68,7 +68,7 @@ async def test_a_full_etcd_says_so_and_is_given_room() -> None:
                     await store.put("a", bytes(200_000))
             assert await store.get("a") is not None
             member = Member(Address(etcd.members[0].client))
-            await make_room(member, await member.standing())
+            await reclaim_space(member, await member.get_status())
             await member.aclose()
             await store.put("a", b"small")
 
@@ -85,10 +85,10 @@ async def test_an_etcd_with_users_lets_in_who_has_the_password(tmp_path: Path) -
             ("auth/user/grant", {"user": "root", "role": "root"}),
             ("auth/enable", {}),
         ):
-            assert "error" not in server.ask(path, body)
+            assert "error" not in server.request(path, body)
         settings = {"endpoints": (server.url,), "user": "root"}
-        (member,) = outside_members(AssSettings(**settings, password=f"file:{password}"))
-        await found_state(member)
+        (member,) = external_members(AssSettings(**settings, password=f"file:{password}"))
+        await init_state(member)
         store = StateClient("node", lambda: [EtcdEngine(member)])
         await store.put("a", b"1")
         # A token is forgotten by a restart of the server, and asked for again.
@@ -97,7 +97,7 @@ async def test_an_etcd_with_users_lets_in_who_has_the_password(tmp_path: Path) -
         entry = await store.get("a")
         assert entry is not None
         await member.aclose()
-        (stranger,) = outside_members(AssSettings(**cast(Any, settings)))
+        (stranger,) = external_members(AssSettings(**cast(Any, settings)))
         store = StateClient("stranger", lambda: [EtcdEngine(stranger)])
         with pytest.raises(Exception, match="user name is empty"):
             await store.put("a", b"2")
@@ -113,14 +113,14 @@ async def test_what_was_in_a_file_is_in_etcd_after_the_move(tmp_path: Path) -> N
     with EtcdCluster(1) as etcd:
         member = Member(Address(etcd.members[0].client))
         after = StateClient("node", lambda: [EtcdEngine(member)])
-        with pytest.raises(StateAwayError, match="holds no shared state"):
+        with pytest.raises(StateUnavailableError, match="holds no shared state"):
             await EtcdEngine(member).get("k000", eventual=False)
         state.frozen = True
-        with pytest.raises(StateAwayError, match="moving"):
-            await state.apply(Ticket("another", "1", NEVER), [])
-        await move(state, member)
-        await state.move_out()
-        with pytest.raises(StateAwayError, match="moved"):
+        with pytest.raises(StateUnavailableError, match="moving"):
+            await state.apply(Ticket("another", "1", ZERO_REVISION), [])
+        await copy_to_etcd(state, member)
+        await state.mark_migrated()
+        with pytest.raises(StateUnavailableError, match="moved"):
             await state.get("k000", eventual=False)
         entries = (await after.list("")).entries
         assert [(e.key, e.value) for e in entries] == [
@@ -165,14 +165,14 @@ async def test_an_answer_in_plain_text_is_repeated() -> None:
         cluster.members[0].start()
         with trio.fail_after(60):
             while True:
-                with pytest.raises(StateAwayError) as raised:
-                    await member.standing()
+                with pytest.raises(StateUnavailableError) as raised:
+                    await member.get_status()
                 if "HTTP status" in raised.value.why:
                     break
                 await trio.sleep(0.05)  # It does not listen yet.
         assert "404 page not found" in raised.value.why
         stream = await member.watch({})
-        with pytest.raises(StateAwayError, match="404 page not found"):
+        with pytest.raises(StateUnavailableError, match="404 page not found"):
             await stream.next()
         await stream.aclose()
     finally:
@@ -183,7 +183,7 @@ async def test_an_answer_in_plain_text_is_repeated() -> None:
 @pytest.mark.parametrize(("status", "body"), [(502, b"<h1>Bad Gateway</h1>"), (200, b"7")])
 def test_a_change_may_have_been_made_behind_a_proxy_that_fails(status: int, body: bytes) -> None:
     with pytest.raises(StateUnknownError, match=body.decode()):
-        read_answer("http://etcd", status, body)
+        parse_response("http://etcd", status, body)
 
 
 async def test_a_login_that_a_change_of_roles_has_outdated_is_renewed(tmp_path: Path) -> None:
@@ -200,10 +200,10 @@ async def test_a_login_that_a_change_of_roles_has_outdated_is_renewed(tmp_path: 
             ("auth/user/grant", {"user": "root", "role": "root"}),
             ("auth/enable", {}),
         ):
-            assert "error" not in server.ask(path, body)
+            assert "error" not in server.request(path, body)
         settings = AssSettings(endpoints=(server.url,), user="root", password=f"file:{password}")
-        (member,) = outside_members(settings)
-        await found_state(member)
+        (member,) = external_members(settings)
+        await init_state(member)
         store = StateClient("node", lambda: [EtcdEngine(member)])
         await store.put("a", b"1")
         login = member.connections.headers

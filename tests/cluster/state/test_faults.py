@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from bench.servers.etcd import EtcdCluster, EtcdMember
-from novacron.cluster.state.errors import StateAwayError
+from novacron.cluster.state.errors import StateUnavailableError
 from novacron.cluster.state.store import Change, StateStore, Watch
 from tests.cluster.state.linearizability import Call, is_linearizable
 from tests.cluster.state.stores import etcd_store
@@ -72,15 +72,15 @@ async def test_no_answer_is_wrong_while_members_are_killed_and_paused() -> None:
 async def test_without_a_majority_nothing_is_answered_but_what_may_be_old(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("novacron.cluster.state.client.UNWATCHED", 0.5)
+    monkeypatch.setattr("novacron.cluster.state.client.WATCH_OPEN_TIMEOUT_SECONDS", 0.5)
     with EtcdCluster(3) as etcd:
         async with etcd_store(etcd) as store, store.watch("a", await store.put("a", b"1")) as watch:
             for member in etcd.members[1:]:
                 member.kill()
             # A member that lost the majority would go on watching in silence.
-            with pytest.raises(StateAwayError, match="cannot watch"):
+            with pytest.raises(StateUnavailableError, match="cannot watch"):
                 await watch.next()
-            with pytest.raises(StateAwayError):
+            with pytest.raises(StateUnavailableError):
                 await store.get("a", within=2.0)
             entry = await store.get("a", "eventual")
             assert entry is not None
@@ -94,7 +94,7 @@ async def test_without_a_majority_nothing_is_answered_but_what_may_be_old(
 
 async def _next(watch: Watch) -> Sequence[Change]:
     while True:
-        with contextlib.suppress(StateAwayError):
+        with contextlib.suppress(StateUnavailableError):
             return await watch.next()
 
 

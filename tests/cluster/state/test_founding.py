@@ -12,24 +12,35 @@ import trio
 
 from bench.servers.etcd import EtcdCluster
 from novacron.cluster.collections.local_copy import LocalCopy
-from novacron.cluster.state import founding
+from novacron.cluster.state import bootstrap
 from novacron.cluster.state.embedded import EmbeddedState
-from novacron.cluster.state.errors import StateAwayError, VoterRefusedError, VoterRequiredError
-from novacron.cluster.state.etcd.engine import text
+from novacron.cluster.state.errors import (
+    StateUnavailableError,
+    VoterRefusedError,
+    VoterRequiredError,
+)
+from novacron.cluster.state.etcd.engine import to_base64
 from novacron.cluster.state.messages import (
     ABOUT,
     SEAT,
     Keepers,
     Seating,
-    about_body,
+    encode_report,
     pack,
-    raise_failure,
+    raise_for_error,
     unpack,
 )
 from novacron.cluster.state.service import Service
-from novacron.cluster.state.status import describe
-from novacron.cluster.state.store import STARTED_OVER, Revision
-from novacron.cluster.state.succession import continued, founded, load, recovered, save, supersedes
+from novacron.cluster.state.status import cluster_status
+from novacron.cluster.state.store import STARTED_OVER_KEY, Revision
+from novacron.cluster.state.succession import (
+    initial_list,
+    load,
+    next_list,
+    recovered_list,
+    save,
+    supersedes,
+)
 from novacron.cluster.state.voters.process import Voter
 from novacron.cluster.state.voters.recovery import recover
 from novacron.config.dwcp import AssSettings
@@ -40,17 +51,17 @@ from tests.network.conftest import until
 
 @pytest.fixture(autouse=True)
 def short_probe(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(founding, "PROBE_SECONDS", 2.0)
+    monkeypatch.setattr(bootstrap, "PROBE_SECONDS", 2.0)
 
 
 def moved(known: Keepers, epoch: int) -> Keepers:
-    return continued(known, Revision(epoch, 5), ("a",), ())
+    return next_list(known, Revision(epoch, 5), ("a",), ())
 
 
 FILE = Keepers(100, 0, "embedded", ("a",), (), 110, 110, 110)
 LIVE = moved(FILE, 120)
 OLD_RELEASE = Keepers(120, 9, "etcd", ("a", "b", "c"))
-AGAIN = founded(200, "a")
+AGAIN = initial_list(200, "a")
 
 
 @pytest.mark.parametrize(
@@ -62,17 +73,17 @@ AGAIN = founded(200, "a")
         # The first node was restored, and has founded or moved a state by itself.
         (LIVE, moved(FILE, 300)),
         (LIVE, AGAIN),
-        (LIVE, founded(50, "a")),
+        (LIVE, initial_list(50, "a")),
         (LIVE, moved(AGAIN, AGAIN.origin + 1)),
         (OLD_RELEASE, moved(AGAIN, AGAIN.origin + 1)),
         (FILE, AGAIN),
         # An operator has decided.
-        (recovered(300, "etcd", "c"), LIVE),
-        (moved(recovered(300, "embedded", "b"), 310), LIVE),
+        (recovered_list(300, "etcd", "c"), LIVE),
+        (moved(recovered_list(300, "embedded", "b"), 310), LIVE),
         (Keepers(300, 0, "etcd", ("c",)), LIVE),
         (moved(LIVE, 300), LIVE),
         # On two nodes in the same second.
-        (recovered(300, "embedded", "b"), recovered(300, "embedded", "a")),
+        (recovered_list(300, "embedded", "b"), recovered_list(300, "embedded", "a")),
     ],
 )
 def test_which_voter_list_counts(winner: Keepers, loser: Keepers) -> None:
@@ -90,44 +101,44 @@ async def test_a_lost_state_is_replaced_only_by_the_operator(tmp_path: Path) -> 
         await second.service.store.put("c/things/a", b"1")
         await until(second.service.collections.records)
         with pytest.raises(VoterRefusedError, match="not lost"):
-            await founding.start_over(second.service, others_stay_off=True)
+            await bootstrap.start_over(second.service, others_stay_off=True)
         await check_a_non_voter_changes_no_voters(first, second)
 
         await first.stop()
         shutil.rmtree(first.service.directory.state)
         await first.start(nursery, second)
-        with pytest.raises(StateAwayError):
+        with pytest.raises(StateUnavailableError):
             await first.service.store.get("c/things/a", within=0.3)
-        assert "--start-over" in first.service.trouble
-        assert "--start-over" in (await describe(first.service))["why"]
+        assert "--start-over" in first.service.health_problem
+        assert "--start-over" in (await cluster_status(first.service))["why"]
         with pytest.raises(VoterRefusedError, match="only from a voter"):
-            await founding.start_over(second.service, others_stay_off=True)
+            await bootstrap.start_over(second.service, others_stay_off=True)
         with pytest.raises(VoterRefusedError, match="would run twice"):
-            await founding.start_over(first.service, others_stay_off=False)
-        await founding.start_over(first.service, others_stay_off=True)
-        assert await second.service.store.get(STARTED_OVER) is not None
-        assert not first.service.trouble
+            await bootstrap.start_over(first.service, others_stay_off=False)
+        await bootstrap.start_over(first.service, others_stay_off=True)
+        assert await second.service.store.get(STARTED_OVER_KEY) is not None
+        assert not first.service.health_problem
         await first.stop()
 
 
 @pytest.mark.slow
 async def test_the_copy_wins_over_a_restored_only_voter(tmp_path: Path) -> None:
     async with state_nodes(tmp_path, 2) as (first, second), trio.open_nursery() as nursery:
-        await until(lambda: (k := second.service.keepers.current) and k.copies)
+        await until(lambda: (k := second.service.voter_list.current) and k.copies)
         state = first.service.directory.state
         await first.service.voter.stop()
         shutil.copytree(state / "etcd" / "data", tmp_path / "older")
         first.restart_voter()
         written = await first.service.store.put("a", b"1", within=60)
-        await until(lambda: second.service.about().revision >= written.number)
+        await until(lambda: second.service.status_report().revision >= written.number)
         await first.stop()
         shutil.rmtree(state / "etcd" / "data")
         (tmp_path / "older").rename(state / "etcd" / "data")
 
         await first.start(nursery, second)
-        await until(lambda: "cluster recover" in first.service.trouble)
+        await until(lambda: "cluster recover" in first.service.health_problem)
         with pytest.raises(VoterRefusedError, match="still has the shared state"):
-            await founding.start_over(first.service, others_stay_off=True)
+            await bootstrap.start_over(first.service, others_stay_off=True)
         await recover(second.service, others_stay_off=True)
         entry = await first.service.store.get("a", within=60)
         assert entry is not None
@@ -136,18 +147,18 @@ async def test_the_copy_wins_over_a_restored_only_voter(tmp_path: Path) -> None:
 
 
 async def check_a_non_voter_changes_no_voters(voter: StateNode, other: StateNode) -> None:
-    known = voter.service.keepers.current
+    known = voter.service.voter_list.current
     assert known is not None
     session = await other.trust.session(voter.trust)
     for claimed in (
         known._replace(number=9, nodes=(voter.id, other.id)),
-        recovered(known.origin + 9, "embedded", other.id),
+        recovered_list(known.origin + 9, "embedded", other.id),
     ):
-        report = about_body(other.service.about()._replace(keepers=claimed))
+        report = encode_report(other.service.status_report()._replace(keepers=claimed))
         await session.request(ABOUT, report, within=60)
-        assert voter.service.keepers.current == known
+        assert voter.service.voter_list.current == known
     with pytest.raises(VoterRequiredError):
-        raise_failure(unpack(await session.request(SEAT, pack({"seating": None}), within=60)))
+        raise_for_error(unpack(await session.request(SEAT, pack({"seating": None}), within=60)))
     with pytest.raises(VoterRequiredError):
         await other.service.store.put("cluster/keepers", b"[]")
 
@@ -176,7 +187,7 @@ async def test_an_interrupted_start_over_leaves_no_empty_state(
 ) -> None:
     async with state_nodes(tmp_path, 1) as (node,):
         service = node.service
-        begin_anew = EmbeddedState.begin_anew
+        begin_anew = EmbeddedState.reset
 
         async def interrupt(*arguments: Any) -> None:
             command.cancel()
@@ -184,13 +195,13 @@ async def test_an_interrupted_start_over_leaves_no_empty_state(
 
         async def unseat() -> None:
             # A crash from here on must find the list that names the file.
-            assert load(service.directory.voter_list)[1] == service.keepers.current is not None
+            assert load(service.directory.voter_list)[1] == service.voter_list.current is not None
 
-        monkeypatch.setattr(EmbeddedState, "begin_anew", interrupt)
-        monkeypatch.setattr(service.voter, "unseat", unseat)
+        monkeypatch.setattr(EmbeddedState, "reset", interrupt)
+        monkeypatch.setattr(service.voter, "remove_member", unseat)
         with trio.CancelScope() as command:
-            await founding._begin_in_file(service, {})
-        assert await service.store.get(STARTED_OVER) is not None
+            await bootstrap._reset_embedded_state(service, {})
+        assert await service.store.get(STARTED_OVER_KEY) is not None
 
 
 async def test_etcd_forgets_the_other_members_at_one_start_only(
@@ -198,9 +209,11 @@ async def test_etcd_forgets_the_other_members_at_one_start_only(
 ) -> None:
     async with state_nodes(tmp_path, 1) as (node,), trio.open_nursery() as nursery:
         voter = Voter(DataDirectory(tmp_path), node.id, node.trust.security, lambda: None)
-        await voter.seat(Seating("", "", False, 1))
+        await voter.init_member(Seating("", "", False, 1))
         starts: list[bool] = []
-        monkeypatch.setattr(voter, "_live", lambda alone: starts.append(alone) or "it has ended")
+        monkeypatch.setattr(
+            voter, "_run_process", lambda alone: starts.append(alone) or "it has ended"
+        )
         nursery.start_soon(partial(voter.run, alone=True))
         await until(lambda: len(starts) >= 2)
         await voter.stop()
@@ -218,14 +231,14 @@ async def test_a_wiped_external_etcd_gets_no_second_state(tmp_path: Path) -> Non
             await node.service.store.put("c/things/a", b"1")
             await until(node.service.collections.records)
             await until(node.service.directory.voter_list.exists)
-            everything = {"key": text("/nc/"), "range_end": text("/nc0")}
+            everything = {"key": to_base64("/nc/"), "range_end": to_base64("/nc0")}
             await node.stop()
-            await node.service.outside[0].member.ask("kv/deleterange", everything)
-            await node.service.outside[0].member.aclose()
+            await node.service.external[0].member.ask("kv/deleterange", everything)
+            await node.service.external[0].member.aclose()
             await node.start(nursery)
-            with pytest.raises(StateAwayError, match="holds no shared state"):
+            with pytest.raises(StateUnavailableError, match="holds no shared state"):
                 await node.service.store.get("c/things/a", within=0.5)
-            assert "--start-over" in (await describe(node.service))["why"]
-            await founding.start_over(node.service, others_stay_off=True)
+            assert "--start-over" in (await cluster_status(node.service))["why"]
+            await bootstrap.start_over(node.service, others_stay_off=True)
             assert await node.service.store.get("c/things/a") is not None
             await node.stop()

@@ -11,13 +11,13 @@ import trio
 
 from novacron.cluster.state import mode
 from novacron.cluster.state.client import StateClient
-from novacron.cluster.state.engine import NEVER
-from novacron.cluster.state.errors import StateAwayError, StateError, StateInvalidError
+from novacron.cluster.state.engine import ZERO_REVISION
+from novacron.cluster.state.errors import StateError, StateInvalidError, StateUnavailableError
 from novacron.cluster.state.gossip.store import GossipStore, prefix_of
 from novacron.cluster.state.messages import READ, WRITE
-from novacron.cluster.state.status import describe
+from novacron.cluster.state.status import cluster_status
 from novacron.cluster.state.store import Put
-from novacron.orchestration.failover.service import why_not
+from novacron.orchestration.failover.service import why_no_failover
 from tests.cluster.state.nodes import state_nodes
 from tests.network.conftest import until
 
@@ -31,22 +31,22 @@ async def test_gossip_mode_begins_after_five_seconds_and_ends_after_three_reads_
 
     async def get(key, *, eventual):
         if not leader.there:
-            raise StateAwayError("node b", why="it has no leader")
+            raise StateUnavailableError("node b", why="it has no leader")
         done.append("read")
-        return None, NEVER
+        return None, ZERO_REVISION
 
     async def merge(peers, within):
-        done.append("merge" if found.why_gossip else "merge, too late")
+        done.append("merge" if found.gossip_reason else "merge, too late")
 
     async def after(seconds, *, there):
         leader.there = there
         done.clear()
         await trio.sleep(seconds)
-        return found.why_gossip
+        return found.gossip_reason
 
     leader = SimpleNamespace(get=get, there=True)
     gossip = GossipStore("a", SimpleNamespace(nodes=list))
-    gossip.exchange.merge = merge
+    gossip.exchange.sync_with = merge
     found = mode.Mode(StateClient("a", lambda: [leader]), gossip)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(found.run)
@@ -97,7 +97,7 @@ class Table:
 
 async def in_mode(node, wanted):
     while True:
-        view = await describe(node.service)
+        view = await cluster_status(node.service)
         if view["mode"] == wanted:
             return view["why"]
         await trio.sleep(0.2)
@@ -112,8 +112,8 @@ async def write_known(nodes):
 
 @pytest.mark.slow
 async def test_each_cell_of_the_table(tmp_path_factory, monkeypatch):
-    monkeypatch.setattr(mode, "LEADERLESS", 1.5)
-    monkeypatch.setattr(mode, "READ_EVERY", 0.2)
+    monkeypatch.setattr(mode, "LEADER_TIMEOUT_SECONDS", 1.5)
+    monkeypatch.setattr(mode, "PROBE_INTERVAL_SECONDS", 0.2)
     table = Table()
     async with state_nodes(tmp_path_factory.mktemp("file"), 2, voters=1) as (a, b):
         await write_known([a, b])
@@ -125,7 +125,11 @@ async def test_each_cell_of_the_table(tmp_path_factory, monkeypatch):
     async with state_nodes(tmp_path_factory.mktemp("set"), 2, mode="gossip") as (a, b):
         await write_known([a, b])
         await table.check("is set to gossip, and reaches all", b, a)
-        assert why_not(b.service) == b.service.about().why_not == "dwcp.ass.mode is gossip"
+        assert (
+            why_no_failover(b.service)
+            == b.service.status_report().why_not
+            == "dwcp.ass.mode is gossip"
+        )
     table.made.clear()
     async with state_nodes(tmp_path_factory.mktemp("voters"), 3) as nodes:
         await split_and_heal(table, *nodes)
@@ -134,7 +138,7 @@ async def test_each_cell_of_the_table(tmp_path_factory, monkeypatch):
 
 async def split_and_heal(table, a, b, c):
     await write_known([a, b, c])
-    await until(lambda: not any(why_not(node.service) for node in (a, b, c)))
+    await until(lambda: not any(why_no_failover(node.service) for node in (a, b, c)))
     await table.check("reaches a leader, as all do", a, b)
 
     await c.service.voter.stop()
@@ -143,7 +147,7 @@ async def split_and_heal(table, a, b, c):
         node.trust.network.remove_handler(method)
     await table.check("reaches other nodes, but no voter", c, a)
     await table.check("reaches a leader, and a node in gossip mode", a, c)
-    assert a.service.name_of(c.id) in await in_mode(a, "hybrid")
+    assert a.service.display_name(c.id) in await in_mode(a, "hybrid")
     for node, method in ways:
         node.trust.network.register_handler(method, node.service.handlers[method])
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import trio
 
-from novacron.cluster.state.errors import StateAwayError, StateUnknownError
+from novacron.cluster.state.errors import StateUnavailableError, StateUnknownError
 from novacron.cluster.state.store import Change, Expect, Put, Revision, StateStore
 from tests.cluster.state.linearizability import Call, is_linearizable
 
@@ -52,7 +52,7 @@ class Workload:
             try:
                 await getattr(self, f"_{kind}")(store, key)
                 self.answered += 1
-            except (StateAwayError, StateUnknownError):
+            except (StateUnavailableError, StateUnknownError):
                 # What was begun stands there without an end.
                 continue
 
@@ -90,7 +90,7 @@ class Workload:
             while True:
                 try:
                     self.seen.extend(await watch.next())
-                except StateAwayError:
+                except StateUnavailableError:
                     continue
 
     def check(self) -> None:

@@ -15,7 +15,7 @@ import zstandard
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.database.copies.backup_format import MAGIC, MAX_CONTENT, MAX_ITEMS
+from novacron.database.copies.backup_format import MAGIC, MAX_FRAME_BYTES, MAX_ITEMS
 from novacron.database.copies.reader import BackupFile
 from novacron.database.copies.tables import BackupInvalidError, Owner
 from novacron.database.copies.writer import write_backup
@@ -182,7 +182,7 @@ def test_a_frame_that_cannot_be_is_refused(
 def test_a_frame_that_would_be_too_large_is_refused_before_it_is_made(
     fresh: Callable[[], Path],
 ) -> None:
-    bomb = frame(bytes(MAX_CONTENT + 1))
+    bomb = frame(bytes(MAX_FRAME_BYTES + 1))
     assert len(bomb) < 10_000
     assert "size" in refused(fresh, forged(HEADER, bomb))
     stream = zstandard.ZstdCompressor().compressobj()

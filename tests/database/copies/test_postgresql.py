@@ -21,7 +21,7 @@ from novacron.config.schema import DatabaseSettings
 from novacron.data_directory import DataDirectory
 from novacron.database.copies.postgresql import PostgresqlOperations
 from novacron.database.copies.reader import BackupFile, open_file
-from novacron.database.copies.sqlite_restore import restore_file, stopped_node
+from novacron.database.copies.sqlite_restore import lock_out_node, restore_file
 from novacron.database.copies.tables import Column, Table
 from novacron.database.copies.writer import write_backup
 from novacron.database.postgresql.session import Session, open_session
@@ -29,12 +29,12 @@ from novacron.database.postgresql.store import PostgresqlStore
 from novacron.database.postgresql.target import Target
 from novacron.database.schema import revisions
 from novacron.database.store import (
-    DatabaseAwayError,
     DatabaseLimitError,
     DatabaseOutcomeUnknownError,
     DatabaseReadOnlyError,
     DatabaseSchemaError,
     DatabaseTransientError,
+    DatabaseUnreachableError,
 )
 from novacron.errors import DatabaseError
 from tests.database.copies.support import Values, content, quiet, read_all
@@ -77,7 +77,7 @@ class World:
 
     def session(self, *, silence: float = 1.0) -> Session:
         settings = self.settings.postgresql.model_copy(update={"connect_timeout": 2.0})
-        return open_session(Target(settings, query_timeout=10.0), silence, changing=False)
+        return open_session(Target(settings, query_timeout=10.0), silence, writable=False)
 
     def back_up(self, path: Path) -> None:
         with contextlib.closing(self.operations.open_snapshot()) as snapshot:
@@ -87,7 +87,7 @@ class World:
         operations = self.operations
         with contextlib.closing(open_file(path, busy_timeout=1.0)) as source:
             source.verify(quiet)
-            with operations.alone("restore", force=force):
+            with operations.exclusive_access("restore", force=force):
                 return operations.restore(source, quiet, keep=False).kept
 
 
@@ -184,7 +184,7 @@ def test_a_server_that_stops_answering_is_given_up(world: World) -> None:
         pause = threading.Timer(0.3, world.server.pause)
         pause.start()
         try:
-            with pytest.raises(DatabaseAwayError, match="did not answer"):
+            with pytest.raises(DatabaseUnreachableError, match="did not answer"):
                 session.fetch("SELECT pg_sleep(60)")
         finally:
             pause.join()
@@ -193,7 +193,7 @@ def test_a_server_that_stops_answering_is_given_up(world: World) -> None:
 
 def test_a_statement_that_takes_long_is_waited_for(world: World) -> None:
     with world.session(silence=0.2) as session:
-        assert session.one("SELECT 7 FROM pg_sleep(1.5)") == 7
+        assert session.fetch_value("SELECT 7 FROM pg_sleep(1.5)") == 7
 
 
 @pytest.mark.slow
@@ -218,7 +218,7 @@ def test_a_backup_from_a_server_that_stops_answering_fails_and_leaves_nothing(
     try:
         with (
             contextlib.closing(world.operations.open_snapshot()) as snapshot,
-            pytest.raises(DatabaseAwayError, match="did not answer"),
+            pytest.raises(DatabaseUnreachableError, match="did not answer"),
         ):
             write_backup(snapshot, target / "b", "1", pause_once)
     finally:
@@ -308,7 +308,7 @@ def test_what_is_killed_leaves_the_old_rows_or_the_new(
         file = DataDirectory(tmp_path).database / "novacron.db"
         with (
             closing(BackupFile(tmp_path / "b")) as backup,
-            stopped_node(DataDirectory(tmp_path), what),
+            lock_out_node(DataDirectory(tmp_path), what),
         ):
             restore_file(backup, file, DataDirectory(tmp_path), NODE, 1.0, quiet)
         (tmp_path / "b").unlink()
@@ -357,7 +357,7 @@ def test_a_server_that_is_killed_under_a_restoration_has_the_old_rows_or_the_new
             try:
                 world.restore(tmp_path / "b")
                 done = True
-            except (DatabaseTransientError, DatabaseAwayError, DatabaseOutcomeUnknownError):
+            except (DatabaseTransientError, DatabaseUnreachableError, DatabaseOutcomeUnknownError):
                 pass
             kill.join()
             world.server.start()
@@ -372,7 +372,7 @@ def test_a_connection_that_is_cut_during_the_commit_says_that_the_outcome_is_unk
     with world.session(silence=30.0) as session:
         session.begin("")
         session.execute("DELETE FROM node_registration")
-        pid = session.one("SELECT pg_backend_pid()")
+        pid = session.fetch_value("SELECT pg_backend_pid()")
         world.sql(f"SELECT pg_terminate_backend({pid})")
         with pytest.raises(DatabaseOutcomeUnknownError, match="not known"):
             session.commit()
@@ -390,7 +390,7 @@ def test_rows_that_end_in_an_error_leave_nothing(world: World) -> None:
     source.tables = (Table("node_heartbeat", columns, 1),)
     operations = world.operations
     with (
-        operations.alone("restore", force=False),
+        operations.exclusive_access("restore", force=False),
         pytest.raises(DatabaseError, match="the file ends here"),
     ):
         operations.restore(source, quiet, keep=False)
@@ -427,7 +427,7 @@ def test_tables_that_refer_to_each_other_are_restored_on_both_engines(
     data = DataDirectory(tmp_path / "other")
     path = data.database / "novacron.db"
     data.root.mkdir(mode=0o700)
-    with closing(BackupFile(tmp_path / "b")) as backup, stopped_node(data, "restore"):
+    with closing(BackupFile(tmp_path / "b")) as backup, lock_out_node(data, "restore"):
         restore_file(backup, path, data, NODE, 1.0, quiet)
     assert {name: sorted(map(repr, rows)) for name, rows in content(path).items()} == before
     larger.sql("DELETE FROM a_third")

@@ -41,7 +41,7 @@ def test_arbitrary_values_are_what_they_were(shared: World, rows: list[list[obje
     columns = tuple(Column(n, "real" if n.startswith("st") else "text") for n in names)
     source.tables = (Table("node_registration", columns, len(rows)),)
     operations = shared.operations
-    with operations.alone("restore", force=True):
+    with operations.exclusive_access("restore", force=True):
         operations.restore(source, quiet, keep=False)
     with contextlib.closing(operations.open_snapshot()) as snapshot:
         (table,) = (t for t in snapshot.tables if t.name == "node_registration")

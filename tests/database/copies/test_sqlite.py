@@ -19,9 +19,15 @@ import pytest
 from novacron.data_directory import DataDirectory
 from novacron.database import schema
 from novacron.database.copies.reader import BackupFile
-from novacron.database.copies.sqlite_restore import restore_file, stopped_node
+from novacron.database.copies.sqlite_restore import lock_out_node, restore_file
 from novacron.database.copies.sqlite_tables import SqliteSnapshot, affinity
-from novacron.database.copies.tables import BackupInvalidError, Column, Sum, Table, ordered
+from novacron.database.copies.tables import (
+    BackupInvalidError,
+    Column,
+    RowChecksum,
+    Table,
+    sort_by_dependency,
+)
 from novacron.database.store import DatabaseSchemaError, DatabaseTransientError
 from tests.database.copies.support import Values, back_up, content, quiet, read_all
 from tests.database.support import NODE, change, open_and_close, rows
@@ -37,7 +43,7 @@ def restore(backup: Path, root: Path) -> Path | None:
     with closing(BackupFile(backup)) as source:
         source.verify(quiet)
         target = data.database / "novacron.db"
-        with stopped_node(data, "restore"):
+        with lock_out_node(data, "restore"):
             return restore_file(source, target, data, NODE, 1.0, quiet).kept
 
 
@@ -193,12 +199,12 @@ def test_a_file_that_somebody_reads_is_not_replaced(root: Path, path: Path, tmp_
 def test_an_undo_step_of_an_earlier_boot_leaves_a_restored_database_alone(
     root: Path, path: Path, tmp_path: Path, second: str
 ) -> None:
-    from novacron.database.sqlite.backup import make_backup, undo_migration
+    from novacron.database.sqlite.backup import create_backup, undo_migration
     from novacron.database.sqlite.connection import open_reader
     from novacron.database.sqlite.schema import upgrade
 
     with contextlib.closing(open_reader(path)) as raw:
-        copy = make_backup(raw, path, schema.revisions()[-2])
+        copy = create_backup(raw, path, schema.revisions()[-2])
     upgrade(path)
     back_up(path, tmp_path / "b")
     restore(tmp_path / "b", root)
@@ -337,14 +343,14 @@ def test_a_restoration_over_a_damaged_file_that_is_killed_loses_nothing(
 
 def test_tables_come_after_those_they_refer_to() -> None:
     a, b, c = (Table(name, (Column("x", "text"),), 0) for name in "abc")
-    assert ordered([a, b, c], {"a": ["b", "a"], "b": ["c", "elsewhere"]}) == (c, b, a)
+    assert sort_by_dependency([a, b, c], {"a": ["b", "a"], "b": ["c", "elsewhere"]}) == (c, b, a)
     with pytest.raises(BackupInvalidError, match="circle: a, b"):
-        ordered([a, b, c], {"a": ["b"], "b": ["a"]})
+        sort_by_dependency([a, b, c], {"a": ["b"], "b": ["a"]})
 
 
 def test_the_checksum_is_of_the_rows_and_not_of_their_order() -> None:
     def of(kinds: list[str], *values: list[object]) -> tuple[int, int]:
-        found = Sum(kinds)
+        found = RowChecksum(kinds)
         for row in values:
             found.add(row)
         return found.rows, found.value

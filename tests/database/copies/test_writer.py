@@ -113,7 +113,7 @@ def test_a_snapshot_that_does_not_hold_is_noticed(place: Path) -> None:
 def test_a_value_that_is_too_large_for_the_format_is_refused(
     place: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(writer, "MAX_CONTENT", 2000)
+    monkeypatch.setattr(writer, "MAX_FRAME_BYTES", 2000)
     with pytest.raises(BackupInvalidError, match="a row of a cannot be put into a backup"):
         write_backup(Values(CONTENT), place / "b", "1", quiet)
     assert list(place.iterdir()) == []

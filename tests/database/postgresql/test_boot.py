@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import trio
 
-from bench.proxy import Proxy
+from bench.backends.proxy import Proxy
 from novacron.component import HealthDepth, HealthState
 from novacron.database import schema
 from novacron.database.postgresql import engine as postgresql_engine
@@ -22,13 +22,13 @@ from novacron.database.postgresql.session import open_session
 from novacron.database.postgresql.target import Target
 from novacron.database.registrations import deregister, register
 from novacron.database.store import (
-    DatabaseAwayError,
     DatabaseCorruptError,
     DatabaseCredentialsError,
     DatabaseLimitError,
     DatabaseReadOnlyError,
     DatabaseSchemaError,
     DatabaseUnavailableError,
+    DatabaseUnreachableError,
 )
 from tests.database.support import NODE, OTHER, Bench, held_connection, refusal, registrations
 from tests.servers import Cluster
@@ -114,7 +114,7 @@ async def test_a_database_whose_sessions_write_numbers_short_is_in_order(
         async with node().booted():
             pass
     target = Target(cluster.settings(name=name), query_timeout=10.0)
-    with await trio.to_thread.run_sync(partial(open_session, target, 5.0, changing=False)) as found:
+    with await trio.to_thread.run_sync(partial(open_session, target, 5.0, writable=False)) as found:
         assert await trio.to_thread.run_sync(read_authority, found.row, "") == OURS
 
 
@@ -140,7 +140,7 @@ async def test_a_node_waits_for_another_that_migrates_and_not_for_ever(
 ) -> None:
     holder = node()
     async with holder.booted() as database:
-        with open_session(database.store.target, 5.0, changing=True) as session:
+        with open_session(database.store.target, 5.0, writable=True) as session:
             # As a node of the previous release holds it.
             session.fetch("SELECT pg_advisory_lock(%s)", (LOCK_KEY,))
             cluster.server.psql("DELETE FROM cluster_identity", database=name)
@@ -288,13 +288,13 @@ async def test_a_database_that_takes_no_changes_yet_is_waited_for(
 async def test_a_server_that_is_away_at_boot_is_waited_for_and_looked_at_when_it_is_back(
     node: Node, cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(postgresql_engine, "FIRST_ATTEMPT", 0.2)
+    monkeypatch.setattr(postgresql_engine, "BOOT_CONNECT_TIMEOUT_SECONDS", 0.2)
     with Proxy(("127.0.0.1", cluster.server.port)) as proxy:
         for mode in ("refuse", "silent"):
             proxy.mode(mode)
             bench = node(hosts=(proxy.address,), connect_timeout=1.0)
             async with bench.booted() as database:
-                with pytest.raises(DatabaseAwayError, match=proxy.address):
+                with pytest.raises(DatabaseUnreachableError, match=proxy.address):
                     await database.store.fetch_one("SELECT 1")
                 assert (await database.health_check(HealthDepth.DEEP)).state is HealthState.DEGRADED
                 proxy.mode("pass")
@@ -315,8 +315,8 @@ async def test_a_server_that_goes_away_degrades_the_node_and_needs_no_restart(
     with Proxy(("127.0.0.1", cluster.server.port)) as proxy:
         async with node(hosts=(proxy.address,)).booted() as database:
             proxy.mode("refuse")
-            proxy.cut()
-            with pytest.raises(DatabaseAwayError):
+            proxy.reset_connections()
+            with pytest.raises(DatabaseUnreachableError):
                 await database.store.fetch_one("SELECT 1")
             for depth in HealthDepth:
                 health = await database.health_check(depth)
@@ -334,7 +334,7 @@ async def test_a_server_that_goes_away_degrades_the_node_and_needs_no_restart(
 async def test_a_server_that_lets_nobody_else_in_degrades_the_node_until_it_does(
     node: Node, cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(supervisor, "LONGEST_DELAY", 0.1)
+    monkeypatch.setattr(supervisor, "MAX_RECONNECT_SECONDS", 0.1)
     cluster.server.psql("DROP ROLE IF EXISTS changed")
     cluster.server.psql("CREATE ROLE changed LOGIN SUPERUSER PASSWORD 'old'")
     secret = tmp_path / "password"

@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from bench.proxy import Proxy
+from bench.backends.proxy import Proxy
 from bench.servers.postgresql import PostgreSQL
 from bench.servers.postgresql_pair import PostgresqlPair
 from novacron.component import HealthDepth, HealthState
@@ -19,9 +19,9 @@ from novacron.config.schema import PostgresqlSettings
 from novacron.database.postgresql import dial as postgresql_dial
 from novacron.database.postgresql import failover as postgresql_failover
 from novacron.database.postgresql.dial import dial
-from novacron.database.postgresql.errors import away, read_only
+from novacron.database.postgresql.errors import read_only_error, unavailable_error
 from novacron.database.postgresql.exchange import Step
-from novacron.database.postgresql.parameters import Bound
+from novacron.database.postgresql.parameters import BoundStatement
 from novacron.database.postgresql.session import open_session
 from novacron.database.postgresql.store import PostgresqlStore
 from novacron.database.postgresql.target import Endpoint, Target
@@ -72,7 +72,7 @@ def servers() -> Iterator[PostgresqlPair]:
 def mend(servers: PostgresqlPair) -> None:
     if not servers.primary.running:
         servers.primary.start()
-    if servers.is_apart:
+    if servers.needs_rejoin:
         servers.rejoin()
 
 
@@ -87,19 +87,19 @@ def world(servers: PostgresqlPair) -> World:
 @pytest.fixture
 def divided(servers: PostgresqlPair) -> World:
     """Both take changes: what a test has left so is as good as new."""
-    if not (servers.is_apart and servers.primary.running and servers.standby.running):
+    if not (servers.needs_rejoin and servers.primary.running and servers.standby.running):
         mend(servers)
         servers.primary.kill()
         servers.promote()
-        servers.return_alone()
+        servers.start_split_brain()
     servers.primary.create_database()
     return World(servers)
 
 
 @pytest.fixture
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(postgresql_failover, "LOOK_EVERY", 0.1)
-    monkeypatch.setattr(postgresql_failover, "LOOK_PAUSE", 0.01)
+    monkeypatch.setattr(postgresql_failover, "POLL_INTERVAL_SECONDS", 0.1)
+    monkeypatch.setattr(postgresql_failover, "MIN_POLL_INTERVAL_SECONDS", 0.01)
 
 
 async def in_thread(call: Callable[[], object]) -> None:
@@ -136,7 +136,7 @@ async def test_a_store_goes_on_with_the_promoted_server_and_never_with_the_one_i
         written = {1, await write_when_possible(store, 100)}
         assert store.pool.server == pair.primary.address
         # The old one takes changes again, and for a moment is the only one that does.
-        await in_thread(pair.return_alone)
+        await in_thread(pair.start_split_brain)
         await in_thread(pair.primary.stop)
         while True:
             with pytest.raises(DatabaseError) as caught:
@@ -163,7 +163,7 @@ async def test_a_node_that_boots_takes_the_newest_of_two_and_says_that_there_is_
         # An operator's command, too: a backup of the other one would lack what is acknowledged.
         target = Target(divided.settings(reverse=reverse), query_timeout=10.0)
         for changing in (False, True):
-            with open_session(target, 10.0, changing=changing) as session:
+            with open_session(target, 10.0, writable=changing) as session:
                 assert session.where == pair.primary.address
     bench = Bench(tmp_path, engine="postgresql", postgresql=divided.settings())
     async with bench.booted() as database:
@@ -186,7 +186,7 @@ async def test_a_node_moves_by_itself_to_a_server_that_was_promoted_beside_a_liv
     pair = world.pair
     async with world.opened() as store:
         await store.execute(TABLE)
-        await in_thread(pair.part)
+        await in_thread(pair.partition)
 
         async def write_to_the_old_one() -> None:
             with pytest.raises(DatabaseOutcomeUnknownError):
@@ -209,7 +209,7 @@ async def test_a_commit_that_no_standby_confirms_is_not_acknowledged_and_has_the
     async with world.opened(query_timeout=0.5) as store:
         with slowed(steered_clock):
             await store.execute(TABLE)
-        await in_thread(pair.part)
+        await in_thread(pair.partition)
         with pytest.raises(DatabaseOutcomeUnknownError, match="its standby has not"):
             await store.execute(INSERT, item(1))
         with pytest.raises(DatabaseOutcomeUnknownError), trio.move_on_after(0.2):
@@ -228,13 +228,13 @@ async def test_a_server_that_is_named_twice_is_not_taken_for_two(
     world: World, often: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     looks = trio.Semaphore(0)
-    plain = postgresql_failover.FailoverMonitor._look
+    plain = postgresql_failover.FailoverMonitor._poll_servers
 
     async def watched(self: postgresql_failover.FailoverMonitor, present: Endpoint) -> None:
         await plain(self, present)
         looks.release()
 
-    monkeypatch.setattr(postgresql_failover.FailoverMonitor, "_look", watched)
+    monkeypatch.setattr(postgresql_failover.FailoverMonitor, "_poll_servers", watched)
     server = world.pair.primary
     with Proxy(("127.0.0.1", server.port)) as proxy:
         hosts = (server.address, proxy.address)
@@ -264,7 +264,7 @@ async def test_two_servers_that_were_both_promoted_are_told_to_the_operator(
 ) -> None:
     pair = world.pair
     async with world.opened() as store:
-        await in_thread(pair.part)
+        await in_thread(pair.partition)
         await in_thread(pair.promote)
         while store.pool.server != pair.primary.address:
             await trio.sleep(0.02)
@@ -281,7 +281,10 @@ async def test_two_servers_that_were_both_promoted_are_told_to_the_operator(
 async def test_a_server_may_refuse_a_statement_that_is_optional(world: World) -> None:
     async with world.opened() as store:
         deadline = trio.current_time() + 5.0
-        steps = [Step(Bound(b"SELECT nothing()"), 1, optional=True), Step(Bound(b"SELECT 1"), 1)]
+        steps = [
+            Step(BoundStatement(b"SELECT nothing()"), 1, optional=True),
+            Step(BoundStatement(b"SELECT 1"), 1),
+        ]
         async with held_connection(store) as connection:
             answer = await connection.exchange(steps, deadline)
         assert (answer.rows, answer.error) == ([(), (1,)], None)
@@ -299,13 +302,13 @@ async def test_of_a_name_that_stands_for_several_servers_each_is_tried(
     async def refuse(target: Target, endpoint: Endpoint, address: str | None) -> None:
         tried.append(address)
         raise {
-            "192.0.2.1": away("db:1", "nobody listens"),
-            "192.0.2.2": read_only("db:1", "it is a standby"),
-            "192.0.2.3": away("db:1", "it does not answer"),
+            "192.0.2.1": unavailable_error("db:1", "nobody listens"),
+            "192.0.2.2": read_only_error("db:1", "it is a standby"),
+            "192.0.2.3": unavailable_error("db:1", "it does not answer"),
         }[str(address)]
 
-    monkeypatch.setattr(postgresql_dial, "_addresses", addresses)
-    monkeypatch.setattr(postgresql_dial, "_open", refuse)
+    monkeypatch.setattr(postgresql_dial, "_resolve_endpoint", addresses)
+    monkeypatch.setattr(postgresql_dial, "_connect", refuse)
     with pytest.raises(DatabaseReadOnlyError, match="it is a standby"):
         await dial(Target(PostgresqlSettings(hosts=("db:1",)), query_timeout=1.0))
     assert tried == ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
@@ -322,10 +325,10 @@ async def test_a_silent_address_leaves_the_next_one_its_share_of_the_time(
             await trio.sleep_forever()
         return address
 
-    monkeypatch.setattr(postgresql_dial, "_addresses", addresses)
-    monkeypatch.setattr(postgresql_dial, "_open", answer)
+    monkeypatch.setattr(postgresql_dial, "_resolve_endpoint", addresses)
+    monkeypatch.setattr(postgresql_dial, "_connect", answer)
     target = Target(PostgresqlSettings(hosts=("db:1",)), query_timeout=1.0)
-    assert await postgresql_dial._dial_one(target, Endpoint("db", 1)) == "192.0.2.2"
+    assert await postgresql_dial._try_addresses(target, Endpoint("db", 1)) == "192.0.2.2"
 
 
 def test_a_timeline_is_older_only_than_a_later_one_of_the_same_system() -> None:
@@ -336,9 +339,9 @@ def test_a_timeline_is_older_only_than_a_later_one_of_the_same_system() -> None:
 
 
 def test_two_servers_are_beside_each_other_only_on_the_same_timeline() -> None:
-    assert Timeline(7, 2, 5.0).is_beside(Timeline(7, 2, 6.0))
+    assert Timeline(7, 2, 5.0).is_rival(Timeline(7, 2, 6.0))
     for other in (Timeline(7, 2, 5.0), Timeline(7, 1, 6.0), Timeline(8, 2, 6.0)):
-        assert not Timeline(7, 2, 5.0).is_beside(other)
+        assert not Timeline(7, 2, 5.0).is_rival(other)
 
 
 def test_the_newest_timeline_is_remembered_and_another_system_begins_anew() -> None:
@@ -357,10 +360,10 @@ async def test_a_standby_whose_primary_does_not_answer_is_not_all_that_is_told(
 ) -> None:
     async def refuse(target: Target, endpoint: Endpoint) -> None:
         if endpoint.host == "primary":
-            raise away("primary:1", "nobody listens")
-        raise read_only("standby:1", "it is a standby")
+            raise unavailable_error("primary:1", "nobody listens")
+        raise read_only_error("standby:1", "it is a standby")
 
-    monkeypatch.setattr(postgresql_dial, "_dial_one", refuse)
+    monkeypatch.setattr(postgresql_dial, "_try_addresses", refuse)
     with pytest.raises(DatabaseReadOnlyError) as caught:
         await dial(Target(PostgresqlSettings(hosts=("primary:1", "standby:1")), query_timeout=1.0))
     assert caught.value.why == ("it is a standby; PostgreSQL at primary:1 is away: nobody listens")

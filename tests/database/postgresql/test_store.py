@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 import trio
 
-from bench.proxy import Proxy
+from bench.backends.proxy import Proxy
 from novacron.database.postgresql import pool as postgresql_pool
-from novacron.database.postgresql.connection import MOST_PREPARED
+from novacron.database.postgresql.connection import MAX_PREPARED_STATEMENTS
 from novacron.database.postgresql.dial import dial
 from novacron.database.postgresql.session import open_session
 from novacron.database.postgresql.store import PostgresqlStore
@@ -86,7 +86,7 @@ async def test_two_nodes_cannot_both_act_on_what_the_other_has_not_done_yet(
                     await one.execute(slow, item(1))
 
         async with trio.open_nursery() as nursery:
-            with open_session(other.target, 5.0, changing=True) as gate:
+            with open_session(other.target, 5.0, writable=True) as gate:
                 gate.fetch("SELECT pg_advisory_lock(1)")
                 nursery.start_soon(late)
                 while not gate.fetch("SELECT 1 FROM pg_locks WHERE NOT granted"):
@@ -113,12 +113,12 @@ async def test_more_statements_than_are_kept_prepared_are_no_matter(
 ) -> None:
     async with opened(cluster, name, pool_max=2) as store:
         for _ in range(3):
-            for number in range(MOST_PREPARED + 50):
+            for number in range(MAX_PREPARED_STATEMENTS + 50):
                 sql = f"SELECT {number} + :more"
                 assert await store.fetch_one(sql, {"more": 1}) == (number + 1,)
         row = await store.fetch_one("SELECT count(*) FROM pg_prepared_statements")
         assert row is not None
-        assert row[0] <= MOST_PREPARED
+        assert row[0] <= MAX_PREPARED_STATEMENTS
 
 
 async def test_a_changed_table_is_no_matter_to_prepared_statements(
@@ -253,8 +253,8 @@ async def test_one_round_trip_reads_and_writes(cluster: Cluster, name: str) -> N
     with Proxy(("127.0.0.1", cluster.server.port)) as proxy:
         async with opened(cluster, name, hosts=(proxy.address,), pool_max=2) as store:
             await store.execute(TABLE)
-            connection = await store.pool.take(None, trio.current_time() + 5)
-            store.pool.give_back(connection)
+            connection = await store.pool.acquire(None, trio.current_time() + 5)
+            store.pool.release(connection)
             sent = []
             plain = connection._flush
 

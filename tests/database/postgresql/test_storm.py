@@ -9,7 +9,7 @@ from itertools import count
 import pytest
 import trio
 
-from bench.proxy import Proxy
+from bench.backends.proxy import Proxy
 from novacron.database.postgresql.connection import IDLE
 from novacron.database.postgresql.store import PostgresqlStore
 from novacron.database.store import DatabaseLimitError, DatabaseOutcomeUnknownError
@@ -33,7 +33,7 @@ class Storm:
 
     async def work(self) -> None:
         for _ in range(TURNS):
-            kind = self.random.choice([self.one, self.block, self.read])
+            kind = self.random.choice([self.fetch_value, self.block, self.read])
             change, rows = next(self._ids), 0
             with trio.CancelScope() as scope:
                 if self.random.random() < 0.6:
@@ -53,7 +53,7 @@ class Storm:
                 await trio.sleep(0.01)
             await trio.lowlevel.checkpoint()
 
-    async def one(self, change: int) -> int:
+    async def fetch_value(self, change: int) -> int:
         text = "x" * self.random.choice([1, 200_000])
         await self.store.execute(INSERT, {"id": change, "number": 0, "text": text})
         return 1
@@ -83,7 +83,7 @@ async def trouble(proxy: Proxy, cluster: Cluster, name: str, chance: random.Rand
         await trio.sleep(chance.uniform(0.02, 0.1))
         match chance.randrange(3):
             case 0:
-                await trio.to_thread.run_sync(proxy.cut)
+                await trio.to_thread.run_sync(proxy.reset_connections)
             case 1:
                 await trio.to_thread.run_sync(
                     cluster.server.psql, end.format("pg_terminate_backend")

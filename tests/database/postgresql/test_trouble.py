@@ -22,22 +22,26 @@ from cryptography.hazmat.primitives.serialization import (
     load_pem_private_key,
 )
 
-from bench.authority import Authority
-from bench.proxy import Proxy
+from bench.backends.proxy import Proxy
+from bench.nodes.authority import Authority
 from novacron.database.postgresql import connection as postgresql_connection
 from novacron.database.postgresql import dial as postgresql_dial
 from novacron.database.postgresql import parameters as postgresql_parameters
 from novacron.database.postgresql.connection import Connection
 from novacron.database.postgresql.dial import dial
-from novacron.database.postgresql.errors import away, map_failed_login, read_only, too_many
+from novacron.database.postgresql.errors import (
+    map_failed_login,
+    read_only_error,
+    too_many_connections,
+    unavailable_error,
+)
 from novacron.database.postgresql.exchange import Step
 from novacron.database.postgresql.migrate import SchemaChange, migrate_database
-from novacron.database.postgresql.parameters import Bound
+from novacron.database.postgresql.parameters import BoundStatement
 from novacron.database.postgresql.session import Session, open_session
 from novacron.database.postgresql.target import Endpoint, Target, parse_endpoint
 from novacron.database.store import (
-    FETCH_LIMIT,
-    DatabaseAwayError,
+    DEFAULT_MAX_ROWS,
     DatabaseConnectionsError,
     DatabaseCredentialsError,
     DatabaseInvalidError,
@@ -46,6 +50,7 @@ from novacron.database.store import (
     DatabaseTlsError,
     DatabaseTransientError,
     DatabaseUnavailableError,
+    DatabaseUnreachableError,
 )
 from novacron.errors import DatabaseError
 from tests.contracts.check_store import INSERT, TABLE, item
@@ -96,7 +101,7 @@ def stopped(process: int) -> Iterator[None]:
 async def test_a_server_that_cannot_even_be_tried_is_away(
     cluster: Cluster, host: str, why: str
 ) -> None:
-    with trio.fail_after(120), pytest.raises(DatabaseAwayError) as caught:
+    with trio.fail_after(120), pytest.raises(DatabaseUnreachableError) as caught:
         await dial(Target(cluster.settings(hosts=(host,)), query_timeout=5.0))
     assert why in caught.value.why
 
@@ -111,8 +116,8 @@ async def test_a_database_that_cannot_keep_every_text_is_refused(
     with trio.fail_after(120), pytest.raises(DatabaseUnavailableError, match="LATIN1"):
         await dial(target)
     with pytest.raises(DatabaseUnavailableError, match="LATIN1"):
-        await trio.to_thread.run_sync(partial(open_session, target, 5.0, changing=True))
-    reading = await trio.to_thread.run_sync(partial(open_session, target, 5.0, changing=False))
+        await trio.to_thread.run_sync(partial(open_session, target, 5.0, writable=True))
+    reading = await trio.to_thread.run_sync(partial(open_session, target, 5.0, writable=False))
     reading.close()  # to take a backup of it
 
 
@@ -135,7 +140,7 @@ async def test_every_setting_arrives_as_it_was_sent(
     with trio.fail_after(120):
         for _ in range(2):
             (await dial(target)).close()
-        session = await trio.to_thread.run_sync(partial(open_session, target, 5.0, changing=False))
+        session = await trio.to_thread.run_sync(partial(open_session, target, 5.0, writable=False))
         session.close()
 
 
@@ -151,13 +156,13 @@ def test_a_role_that_does_not_exist_is_not_away() -> None:
 async def test_a_pooler_in_between_is_refused(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch, passed: str
 ) -> None:
-    monkeypatch.setattr(Target, "_options", lambda _: passed)
+    monkeypatch.setattr(Target, "_startup_options", lambda _: passed)
     target = Target(cluster.settings(name=name), query_timeout=5.0)
     with trio.fail_after(120), pytest.raises(DatabaseUnavailableError) as caught:
         await dial(target)
     assert "drops the settings" in caught.value.why
     with pytest.raises(DatabaseUnavailableError, match="drops the settings"):
-        await trio.to_thread.run_sync(partial(open_session, target, 5.0, changing=False))
+        await trio.to_thread.run_sync(partial(open_session, target, 5.0, writable=False))
     text = 'connection to server at "db" failed: FATAL:  unsupported startup parameter: options'
     error = map_failed_login(text, "db:6432", user="novacron", used_password=True)
     assert type(error) is DatabaseUnavailableError
@@ -208,9 +213,9 @@ async def test_certificates_of_the_node_that_do_not_do_are_named(
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ("SSL error: unexpected eof while reading", DatabaseAwayError),
-        ("SSL SYSCALL error: Connection reset by peer", DatabaseAwayError),
-        ("server closed the connection unexpectedly", DatabaseAwayError),
+        ("SSL error: unexpected eof while reading", DatabaseUnreachableError),
+        ("SSL SYSCALL error: Connection reset by peer", DatabaseUnreachableError),
+        ("server closed the connection unexpectedly", DatabaseUnreachableError),
         ("SSL error: certificate verify failed", DatabaseTlsError),
         ("SSL error: tlsv13 alert certificate required", DatabaseTlsError),
         ("server does not support SSL, but SSL was required", DatabaseTlsError),
@@ -271,8 +276,8 @@ async def test_a_password_that_was_changed_at_the_server_first_ends_nothing(
 async def test_a_standby_beside_a_server_that_is_full_ends_nothing(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    full = too_many("first:5432", "sorry, too many clients already")
-    standby = read_only("second:5432", "it is a standby that follows another server")
+    full = too_many_connections("first:5432", "sorry, too many clients already")
+    standby = read_only_error("second:5432", "it is a standby that follows another server")
 
     async def refuse(target: Target, endpoint: Endpoint) -> Connection:
         raise full if endpoint.host == "127.0.0.1" else standby
@@ -280,7 +285,7 @@ async def test_a_standby_beside_a_server_that_is_full_ends_nothing(
     hosts = ("second.example:5432", cluster.server.address)
     other = Target(cluster.settings(name=name, hosts=hosts), query_timeout=5.0)
     async with opened(cluster, name) as store:
-        monkeypatch.setattr(postgresql_dial, "_dial_one", refuse)
+        monkeypatch.setattr(postgresql_dial, "_try_addresses", refuse)
         with pytest.raises(DatabaseConnectionsError):
             await dial(other)
         for error in (standby, full):
@@ -313,7 +318,7 @@ async def test_a_secret_that_is_gone_is_an_error_of_the_database(
 async def test_giving_up_on_a_server_that_is_stopped_does_not_stop_the_node(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(postgresql_connection, "CANCEL_GRACE", 0.2)
+    monkeypatch.setattr(postgresql_connection, "CANCEL_TIMEOUT_SECONDS", 0.2)
     async with opened(cluster, name) as store:
         row = await store.fetch_one("SELECT pg_backend_pid()")
         assert row is not None
@@ -333,8 +338,8 @@ async def test_rows_that_are_given_up_too_late_are_whole_or_none(
     async def nothing(connection: object) -> None:
         """The statement has been done when the cancellation arrives."""
 
-    monkeypatch.setattr(postgresql_connection.Connection, "_ask_to_cancel", nothing)
-    monkeypatch.setattr(postgresql_connection, "CANCEL_GRACE", 60.0)
+    monkeypatch.setattr(postgresql_connection.Connection, "_send_cancel_request", nothing)
+    monkeypatch.setattr(postgresql_connection, "CANCEL_TIMEOUT_SECONDS", 60.0)
     sql = f"SELECT g, repeat('x', 200) FROM generate_series(1, {size}) g"
     with Proxy(("127.0.0.1", cluster.server.port)) as proxy:
         async with opened(cluster, name, hosts=(proxy.address,)) as store:
@@ -347,14 +352,14 @@ async def test_rows_that_are_given_up_too_late_are_whole_or_none(
                 else:
                     with trio.move_on_after(0.25):
                         found = len(await store.fetch_all(sql))
-            assert found == (size if size < FETCH_LIMIT else None)
+            assert found == (size if size < DEFAULT_MAX_ROWS else None)
 
 
 @pytest.mark.parametrize("how", ["abandoned", "cancelled"])
 async def test_a_large_value_that_does_not_get_through_is_told_of_as_any_other(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
-    monkeypatch.setattr(postgresql_connection, "CANCEL_GRACE", 0.1)
+    monkeypatch.setattr(postgresql_connection, "CANCEL_TIMEOUT_SECONDS", 0.1)
     with Proxy(("127.0.0.1", cluster.server.port)) as proxy:
         async with opened(cluster, name, hosts=(proxy.address,)) as store:
             await store.execute(TABLE)
@@ -371,7 +376,7 @@ async def test_a_large_value_that_does_not_get_through_is_told_of_as_any_other(
                 nursery.start_soon(insert, scope)
                 await trio.sleep(0.3)
                 if how == "abandoned":
-                    store.pool._abandon()
+                    store.pool._abort_all()
                 else:
                     scope.cancel()
             assert len(caught) == 1
@@ -386,7 +391,7 @@ async def test_a_connection_that_is_closed_just_when_somebody_begins_to_wait_for
             await store.execute(TABLE)
 
             async def closed(descriptor: int) -> None:
-                store.pool._abandon()
+                store.pool._abort_all()
                 raise trio.ClosedResourceError
 
             monkeypatch.setattr(trio.lowlevel, "wait_writable", closed)
@@ -400,7 +405,7 @@ async def test_a_connection_that_is_closed_just_when_somebody_begins_to_wait_for
 async def test_a_text_that_no_server_takes_is_refused_before_it_is_sent(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(postgresql_parameters, "_LONGEST", 1000)
+    monkeypatch.setattr(postgresql_parameters, "_MAX_VALUE_BYTES", 1000)
     async with opened(cluster, name) as store:
         for value in ("é" * 500, b"x" * 1000):
             with pytest.raises(DatabaseInvalidError, match="larger than 1 GiB"):
@@ -432,10 +437,10 @@ async def test_statements_that_the_server_forgot_are_prepared_anew(
         for forget in ("DEALLOCATE ALL", "DISCARD ALL"):
             for _ in range(3):
                 assert await store.fetch_one("SELECT :x + 1", {"x": 1}) == (2,)
-            connection = await store.pool.take(None, trio.current_time() + 5)
-            step = Step(Bound(forget.encode()))
+            connection = await store.pool.acquire(None, trio.current_time() + 5)
+            step = Step(BoundStatement(forget.encode()))
             assert (await connection.exchange([step], trio.current_time() + 5)).error is None
-            store.pool.give_back(connection)
+            store.pool.release(connection)
             assert await store.fetch_one("SELECT :x + 1", {"x": 1}) == (2,)
             assert await store.fetch_one("SHOW transaction_read_only") == ("on",)
 
@@ -444,7 +449,7 @@ def test_a_migration_on_a_server_that_stops_answering_is_given_up(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def connect(target: Target, endpoint: Any) -> None:
-        raise away(endpoint.address, "nobody answers")
+        raise unavailable_error(endpoint.address, "nobody answers")
 
     target = Target(cluster.settings(name=name), query_timeout=5.0)
     with Session(target, target.endpoints[0], 0.2) as session:
@@ -452,7 +457,7 @@ def test_a_migration_on_a_server_that_stops_answering_is_given_up(
         monkeypatch.setattr(
             SchemaChange, "claim", lambda *_: session.execute("SELECT pg_sleep(10)")
         )
-        with pytest.raises(DatabaseAwayError, match="nobody answers"):
+        with pytest.raises(DatabaseUnreachableError, match="nobody answers"):
             migrate_database(session, ("a" * 64,), lambda _: None, 5.0)
     with psycopg.connect(
         f"{cluster.server.dsn(database=name)} password='{cluster.server.password}'"
@@ -471,7 +476,7 @@ def test_a_server_can_be_named_in_each_form(text: str, host: str, port: int) -> 
 async def test_a_silent_server_is_given_up_before_the_deadline_of_a_statement(
     cluster: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("novacron.database.postgresql.supervisor.SILENT_AFTER", 0.0)
+    monkeypatch.setattr("novacron.database.postgresql.supervisor.PROBE_AFTER_SECONDS", 0.0)
     with Proxy(("127.0.0.1", cluster.server.port)) as proxy:
         async with opened(cluster, name, hosts=(proxy.address,), connect_timeout=2.0) as store:
             proxy.mode("silent")

@@ -13,7 +13,7 @@ import pytest
 
 from novacron.data_directory import DataDirectory
 from novacron.database.schema import revisions
-from novacron.database.sqlite.backup import make_backup
+from novacron.database.sqlite.backup import create_backup
 from novacron.database.sqlite.connection import open_reader, open_writer
 from novacron.database.store import DatabaseUnavailableError
 from tests.database.support import NODE, Bench, change, kept, open_and_close, plan_for, rows
@@ -41,7 +41,7 @@ def test_a_link_to_a_disk_that_is_not_mounted_is_not_replaced_by_an_empty_databa
 def backed_up(root: Path) -> Path:
     """Like root, with a backup of the database, after which one more row was written."""
     raw = open_reader(file_of(root))
-    make_backup(raw, file_of(root), revisions()[-1])
+    create_backup(raw, file_of(root), revisions()[-1])
     raw.close()
     change(file_of(root), "INSERT INTO node_registration VALUES ('late', 'b', '{}', 1, NULL)")
     return root

@@ -18,7 +18,7 @@ from novacron.database import schema
 from novacron.database.sqlite import schema as sqlite_schema
 from novacron.database.sqlite.backup import list_backups
 from novacron.database.sqlite.connection import open_writer
-from novacron.database.sqlite.schema import fill, upgrade
+from novacron.database.sqlite.schema import initialize, upgrade
 from novacron.database.sqlite.snapshot import sqlite_snapshot
 from novacron.database.store import DatabaseInvalidError
 from novacron.units import NodeId
@@ -164,7 +164,7 @@ def kill_at_each_statement(work: Path, *, there: bool) -> None:
 
 def open_and_fill(bench: Bench) -> None:
     if bench.path.exists() and rows(bench.path, EVERYTHING) == []:
-        fill(bench.path, NODE)
+        initialize(bench.path, NODE)
     assert open_and_close(bench.data.root) == []
 
 
@@ -243,6 +243,6 @@ def test_a_snapshot_that_fails_changes_nothing(
     monkeypatch.setattr(schema, "SQLITE_SNAPSHOT", broken)
     path = empty(tmp_path / "some.db")
     with pytest.raises(DatabaseInvalidError):
-        fill(path, NODE)
+        initialize(path, NODE)
     assert rows(path, EVERYTHING) == []
     assert rows(path, "PRAGMA user_version") == [(0,)]

@@ -200,10 +200,10 @@ def interrupt_early(monkeypatch: pytest.MonkeyPatch) -> None:
     plain = module.Connection.interrupt
 
     def interrupt(connection: module.Connection) -> None:
-        monkeypatch.setattr(module, "CLOSE_GRACE", 60.0)
+        monkeypatch.setattr(module, "CLOSE_GRACE_SECONDS", 60.0)
         plain(connection)
 
-    monkeypatch.setattr(module, "CLOSE_GRACE", 0.1)
+    monkeypatch.setattr(module, "CLOSE_GRACE_SECONDS", 0.1)
     monkeypatch.setattr(module.Connection, "interrupt", interrupt)
 
 

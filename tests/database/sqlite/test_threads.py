@@ -87,7 +87,7 @@ async def test_closing_while_a_thread_empties_the_line_answers_everybody(
 async def test_closing_twice_at_once_waits_for_a_running_statement(
     store: SqliteStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "CLOSE_GRACE", 5.0)
+    monkeypatch.setattr(module, "CLOSE_GRACE_SECONDS", 5.0)
     interrupted: list[Connection] = []
     monkeypatch.setattr(Connection, "interrupt", interrupted.append)
     with trio.fail_after(120):

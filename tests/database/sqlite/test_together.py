@@ -16,8 +16,8 @@ import pytest
 import trio
 import trio.testing
 
-from novacron.database.sqlite.pool import MAX_GROUP
-from novacron.database.sqlite.store import SqliteStore, is_change
+from novacron.database.sqlite.pool import MAX_GROUP_WRITES
+from novacron.database.sqlite.store import SqliteStore, is_row_write
 from novacron.database.store import (
     DatabaseConflictError,
     DatabaseFullError,
@@ -42,7 +42,7 @@ async def store(tmp_path: Path) -> AsyncIterator[SqliteStore]:
 @pytest.fixture(autouse=True)
 def no_hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     """A machine that is busy with something else must not tear apart what goes together here."""
-    monkeypatch.setattr("novacron.database.sqlite.pool.GROUP_SECONDS", 1000.0)
+    monkeypatch.setattr("novacron.database.sqlite.pool.MAX_GROUP_SECONDS", 1000.0)
 
 
 @contextmanager
@@ -103,7 +103,7 @@ async def test_one_alone_is_no_transaction_of_several(store: SqliteStore) -> Non
 
 
 async def test_there_is_an_end_to_what_goes_together(store: SqliteStore) -> None:
-    many = MAX_GROUP + 3
+    many = MAX_GROUP_WRITES + 3
     with watched(store) as said:
         found = await all_at_once(store, *[insert(store, n) for n in range(many)])
     assert found == [1] * many
@@ -181,7 +181,7 @@ async def test_what_works_outside_of_transactions_alone_shares_none(store: Sqlit
     ],
 )
 def test_what_is_a_change(sql: str, change: bool) -> None:
-    assert is_change(sql) is change
+    assert is_row_write(sql) is change
 
 
 async def test_the_line_keeps_its_order(store: SqliteStore) -> None:
@@ -302,7 +302,7 @@ async def test_closing_answers_all_that_wait(
 async def test_closing_again_is_harmless_and_waits_for_nothing(
     store: SqliteStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("novacron.database.sqlite.store.CLOSE_GRACE", 1000.0)
+    monkeypatch.setattr("novacron.database.sqlite.store.CLOSE_GRACE_SECONDS", 1000.0)
     await store.fetch_one("SELECT 1")
     before = threads()
     with trio.fail_after(120):

@@ -4,7 +4,13 @@ from typing import Any
 
 import pytest
 
-from novacron.dwcp.acp.algorithms import PathClass, Policy, accept, choose, confirm
+from novacron.dwcp.acp.algorithms import (
+    PathClass,
+    Policy,
+    choose_for_accepted,
+    choose_for_path,
+    confirm_algorithm,
+)
 from novacron.environment.path import PathMeasure
 
 
@@ -59,7 +65,7 @@ NEAR, METRO, FAR = (
 def test_each_kind_of_path_gets_what_suits_it(
     measure: PathMeasure | None, local: bool, policy: Policy, name: str, congestion: str
 ) -> None:
-    found = choose(measure, local, policy)
+    found = choose_for_path(measure, local, policy)
     assert (found.name, found.congestion) == (name, congestion)
     assert found.why
 
@@ -68,13 +74,13 @@ def test_dctcp_is_never_chosen_for_a_path_of_a_millisecond_or_more() -> None:
     for tenths in range(10, 3000, 7):
         for mode in ("auto", "datacenter", "hybrid", "internet"):
             policy = Policy(dctcp=True, mode=mode)
-            assert choose(measured(tenths / 10), False, policy).congestion != "dctcp"
+            assert choose_for_path(measured(tenths / 10), False, policy).congestion != "dctcp"
 
 
 def test_why_says_what_was_measured_and_which_key_holds() -> None:
-    found = choose(measured(0.21, loss=0.0001), False, Policy())
+    found = choose_for_path(measured(0.21, loss=0.0001), False, Policy())
     assert found.why == "round trip 0.21 ms, 0.01% lost; dwcp.acp.dctcp is off"
-    refused = choose(FAR, False, Policy(permitted=frozenset({"cubic"})))
+    refused = choose_for_path(FAR, False, Policy(permitted=frozenset({"cubic"})))
     assert refused.why == "round trip 40 ms, 0.00% lost; this process may not use bbr"
 
 
@@ -90,14 +96,20 @@ def test_why_says_what_was_measured_and_which_key_holds() -> None:
 def test_a_connection_that_is_made_may_not_bear_dctcp(
     ecn: bool, rtt_us: float, known: bool, got: str, why: str
 ) -> None:
-    found = confirm("dctcp", ecn=ecn, rtt_us=rtt_us, measured=known, policy=ALLOWED)
+    found = confirm_algorithm("dctcp", ecn=ecn, rtt_us=rtt_us, measured=known, policy=ALLOWED)
     assert found == (got, why)
 
 
 def test_what_an_operator_names_is_not_second_guessed() -> None:
     named = Policy(setting="dctcp")
-    assert confirm("dctcp", ecn=False, rtt_us=9e9, measured=False, policy=named) == ("dctcp", "")
-    assert confirm("bbr", ecn=False, rtt_us=9e9, measured=False, policy=ALLOWED) == ("bbr", "")
+    assert confirm_algorithm("dctcp", ecn=False, rtt_us=9e9, measured=False, policy=named) == (
+        "dctcp",
+        "",
+    )
+    assert confirm_algorithm("bbr", ecn=False, rtt_us=9e9, measured=False, policy=ALLOWED) == (
+        "bbr",
+        "",
+    )
 
 
 DATACENTER = PathClass("datacenter", "cubic", "round trip 0.2 ms")
@@ -122,7 +134,7 @@ INTERNET = PathClass("internet", "bbr", "round trip 40 ms")
 def test_the_answering_end_uses_what_was_asked_for_where_its_own_policy_permits(
     asked: str, own: PathClass, policy: Policy, got: str, says: str
 ) -> None:
-    found, why = accept(asked, own, own is DATACENTER, policy)
+    found, why = choose_for_accepted(asked, own, own is DATACENTER, policy)
     assert found == got
     assert says in why
     assert bool(says) == bool(why)

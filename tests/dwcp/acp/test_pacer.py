@@ -9,7 +9,12 @@ import trio
 import trio.testing
 
 from novacron.config.schema import AcpSettings, AcpWeights
-from novacron.dwcp.acp.pacer import IDLE_INTERVAL, INTERVAL, RESTS_AFTER, Pacer
+from novacron.dwcp.acp.pacer import (
+    IDLE_INTERVAL_SECONDS,
+    IDLE_RESET_SECONDS,
+    INTERVAL_SECONDS,
+    Pacer,
+)
 from novacron.dwcp.link import StreamStatistics
 
 RATE = 12_500_000
@@ -21,7 +26,7 @@ class Link:
 
     def __init__(self, streams: int = 4) -> None:
         self.transport = "tcp"
-        self.sends = True
+        self.is_sending = True
         self.rtt_us = LEAST_US
         self.rate = RATE
         self.acked = 1
@@ -29,7 +34,7 @@ class Link:
         self.names = ["bbr"] * streams
 
     def streams(self) -> list[StreamStatistics]:
-        self.acked += int(self.rate * INTERVAL)
+        self.acked += int(self.rate * INTERVAL_SECONDS)
         return [
             StreamStatistics(
                 id=number,
@@ -48,16 +53,16 @@ class Link:
             for number, name in enumerate(self.names, 1)
         ]
 
-    def pace(self, bytes_per_second: int) -> None:
+    def set_pacing_rate(self, bytes_per_second: int) -> None:
         self.said.append(("pace", bytes_per_second))
 
-    def senders(self, most: int) -> None:
-        self.said.append(("senders", most))
+    def set_max_senders(self, count: int) -> None:
+        self.said.append(("senders", count))
 
-    def weigh(self, priority: int, weight: int) -> None:
+    def set_weight(self, priority: int, weight: int) -> None:
         self.said.append(("weigh", priority, weight))
 
-    def use_congestion(self, stream_id: int, name: str) -> str:
+    def set_congestion(self, stream_id: int, name: str) -> str:
         self.names[stream_id - 1] = name
         return ""
 
@@ -70,7 +75,7 @@ def link() -> Link:
 async def passes(pacer: Pacer, seconds: float) -> None:
     end = trio.current_time() + seconds
     while trio.current_time() < end:
-        await trio.sleep(pacer.observe())
+        await trio.sleep(pacer.poll())
 
 
 async def test_weights_are_set_once_for_each_class(
@@ -97,8 +102,8 @@ async def test_a_queue_makes_it_pace_and_a_rest_ends_that(
     assert pacer.binding
     assert found["pace_bps"] == pytest.approx(RATE, rel=0.3)
     assert ("pace", found["pace_bps"]) == link.said[-1]
-    link.sends = False
-    await passes(pacer, RESTS_AFTER + 2 * IDLE_INTERVAL)
+    link.is_sending = False
+    await passes(pacer, IDLE_RESET_SECONDS + 2 * IDLE_INTERVAL_SECONDS)
     assert link.said[-1] == ("pace", 0)
     assert not pacer.binding
 
@@ -113,7 +118,7 @@ async def test_beside_others_one_stream_yields_to_loss_until_they_are_gone(
         pace = pacer.statistics()["pace_bps"]
         link.rate = pace or link.rate
         link.rtt_us = 4 * LEAST_US
-        await passes(pacer, INTERVAL)
+        await passes(pacer, INTERVAL_SECONDS)
         if pacer.statistics()["state"] == "contest":
             break
     found = pacer.statistics()
@@ -160,4 +165,4 @@ async def test_many_streams_are_looked_at_half_as_often(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     pacer = Pacer(Link(64), AcpSettings(), off="")
-    assert pacer.observe() == 2 * INTERVAL
+    assert pacer.poll() == 2 * INTERVAL_SECONDS

@@ -14,10 +14,10 @@ from trio.testing import MockClock
 from novacron._native.tcp import TcpInfo
 from novacron.config.schema import DetectionSettings
 from novacron.dwcp.acp import sampler as sampling
-from novacron.dwcp.acp.sampler import BURST_PAUSE, BURST_PINGS, MOST_PATHS, PathSampler
+from novacron.dwcp.acp.sampler import BURST_PAUSE_SECONDS, BURST_PINGS, MAX_PATHS, PathSampler
 from novacron.dwcp.link import LinkCounters, LinkStatistics, StreamStatistics
 from novacron.environment.path import PathMeasure
-from novacron.network.session import Trip
+from novacron.network.session import RttSample
 from novacron.protocol.measure import Link
 from tests.dwcp.amst.sides import Side, move, sides
 from tests.network.authority import Certificates
@@ -35,7 +35,7 @@ class Judge:
     def __init__(self, *, near: bool = False) -> None:
         self.near = near
         self.observed: list[PathMeasure] = []
-        self.forgotten: list[str] = []
+        self.retired_cas: list[str] = []
         self.reviews = 0
 
     def rdma_present(self) -> bool | None:
@@ -45,12 +45,12 @@ class Judge:
         self.observed.append(measure)
 
     def forget_path(self, peer: str) -> None:
-        self.forgotten.append(peer)
+        self.retired_cas.append(peer)
 
     def review_modes(self) -> None:
         self.reviews += 1
 
-    def mode_is_near(self, peer: str, newest_us: float) -> bool:
+    def may_change_mode(self, peer: str, newest_us: float) -> bool:
         return self.near
 
 
@@ -171,22 +171,22 @@ class FakeSession:
         self.same_host = False
         self.stream = FakeStream(host)
         self.opened_at = trio.current_time()
-        self.machine = self
+        self.protocol = self
         self.link = Link()
-        self.trips: list[Trip] = []
+        self.trips: list[RttSample] = []
         self.bursts: list[float] = []
         self._sequence = 0
 
     def ping(self, trip_us: float) -> None:
         self.link.ping_sent(self._sequence, 0.0)
         self.link.pong_received(self._sequence, trip_us / 1e6)
-        self.trips.append(Trip(trip_us / 1e6, None))
+        self.trips.append(RttSample(trip_us / 1e6, None))
         self._sequence += 1
 
-    def trips_since(self, samples: int) -> list[Trip]:
+    def rtt_samples_since(self, samples: int) -> list[RttSample]:
         return self.trips[samples:]
 
-    def hasten_pings(self, count: int, interval: float) -> None:
+    def schedule_ping_burst(self, count: int, interval: float) -> None:
         assert count == BURST_PINGS
         self.bursts.append(trio.current_time())
 
@@ -236,7 +236,7 @@ async def test_bursts_come_where_a_change_is_near_and_never_closer_than_the_paus
     asked = len(session.bursts)
     assert asked >= 5
     apart = [b - a for a, b in zip(session.bursts, session.bursts[1:], strict=False)]
-    assert all(each >= BURST_PAUSE for each in apart)
+    assert all(each >= BURST_PAUSE_SECONDS for each in apart)
     judge.near = False
     async with running(sampler):
         await trio.sleep(10)
@@ -246,7 +246,7 @@ async def test_bursts_come_where_a_change_is_near_and_never_closer_than_the_paus
 async def test_a_round_asks_no_more_than_some_of_many_new_peers_for_a_burst(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sampling, "BURSTS_A_ROUND", 3)
+    monkeypatch.setattr(sampling, "BURSTS_PER_ROUND", 3)
     peers = FakePeers(*(FakeSession(str(n)) for n in range(10)))
     sampler = sampler_of(peers, Judge())
     for asked in (3, 6, 9, 10, 10):
@@ -257,7 +257,7 @@ async def test_a_round_asks_no_more_than_some_of_many_new_peers_for_a_burst(
 async def test_many_peers_take_turns(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sampling, "SESSIONS_A_ROUND", 4)
+    monkeypatch.setattr(sampling, "SESSIONS_PER_ROUND", 4)
     peers = FakePeers(*(FakeSession(str(n)) for n in range(10)))
     judge = Judge()
     sampler = sampler_of(peers, judge)
@@ -269,7 +269,7 @@ async def test_many_peers_take_turns(
 
 
 async def test_links_with_many_streams_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sampling, "STREAMS_A_ROUND", 20)
+    monkeypatch.setattr(sampling, "STREAMS_PER_ROUND", 20)
     links = [FakeLink(str(n), streams=8) for n in range(6)]
     sampler = sampler_of(FakePeers(), Judge(), links)
     for _ in range(4):
@@ -297,7 +297,7 @@ async def test_a_path_outlives_its_session_for_a_minute_and_goes_on_with_the_nex
         peers.found.clear()
         await trio.sleep(70)
         assert sampler.measure("a") is None
-        assert judge.forgotten == ["a"]
+        assert judge.retired_cas == ["a"]
 
 
 async def test_a_peer_that_is_reached_another_way_begins_anew(autojump_clock: MockClock) -> None:
@@ -316,7 +316,7 @@ async def test_a_peer_that_is_reached_another_way_begins_anew(autojump_clock: Mo
 async def test_more_paths_than_are_kept_push_out_the_oldest(
     autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sampling, "MOST_PATHS", 4)
+    monkeypatch.setattr(sampling, "MAX_PATHS", 4)
     peers, judge = FakePeers(), Judge()
     sampler = sampler_of(peers, judge)
     for n in range(6):
@@ -324,8 +324,8 @@ async def test_more_paths_than_are_kept_push_out_the_oldest(
         await sampler.sample()
         await trio.sleep(1)
     assert list(sampler._paths) == ["2", "3", "4", "5"]
-    assert judge.forgotten == ["0", "1"]
-    assert MOST_PATHS == 1024
+    assert judge.retired_cas == ["0", "1"]
+    assert MAX_PATHS == 1024
 
 
 async def test_a_round_that_fails_is_logged_and_the_next_one_goes_on(

@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 from novacron.dwcp.acp.window import (
     BUSY_SEGMENTS,
     COUNT_SECONDS,
-    FILLED_SECONDS,
     JITTER_SECONDS,
-    MOST_CONNECTIONS,
-    MOST_ROUNDS,
+    MAX_CONNECTIONS,
+    MAX_ROUNDS,
+    OWN_QUEUE_SECONDS,
     RATE_SECONDS,
     Counters,
     PathWindow,
-    Trip,
+    PingSample,
 )
 from novacron.environment.path import PathMeasure
 
@@ -58,8 +58,8 @@ def pings(
     session: Counters | None = None,
     streams: Sequence[Counters] = (),
 ) -> bool:
-    trips = [Trip(each, session) for each in pings_us]
-    return window.note(now, trips=trips, session=session, streams=streams)
+    trips = [PingSample(each, session) for each in pings_us]
+    return window.record_round(now, trips=trips, session=session, streams=streams)
 
 
 def test_nothing_sampled_is_nothing_measured() -> None:
@@ -98,13 +98,13 @@ def kernel_after(rtt_us: float, sample_us: float) -> float:
     return rtt_us + (sample_us - rtt_us) / 8
 
 
-def session_trips(samples_us: Sequence[float], rtt_us: float = 80_000.0) -> list[Trip]:
+def session_trips(samples_us: Sequence[float], rtt_us: float = 80_000.0) -> list[PingSample]:
     """Pings that event loops add 2 ms to, with what the kernel says after each."""
     found = []
     for index, sample in enumerate(samples_us, 1):
         rtt_us = kernel_after(rtt_us, sample)
         kernel = counters(rtt_us=int(rtt_us), rttvar_us=9_000, min_rtt_us=20, delivered=index)
-        found.append(Trip(sample + 2_000, kernel))
+        found.append(PingSample(sample + 2_000, kernel))
     return found
 
 
@@ -115,8 +115,8 @@ def test_the_single_round_trip_is_computed_back_from_what_the_kernel_smoothed(
     """So a way that has changed shows in ten pings, far away or near, and no event loop with it."""
     window = PathWindow(10)
     trips = session_trips([way_us] * 11)
-    window.note(99.0, trips=trips[:1], session=None, streams=())
-    window.note(100.0, trips=trips[1:], session=None, streams=())
+    window.record_round(99.0, trips=trips[:1], session=None, streams=())
+    window.record_round(100.0, trips=trips[1:], session=None, streams=())
     found = measured(window)
     # What the kernel says has no fraction of a microsecond, and the sample eightfold that error.
     assert found.min_rtt_us == pytest.approx(way_us, abs=16)
@@ -130,7 +130,7 @@ def test_computed_back_each_sample_is_the_one_that_was_there(
 ) -> None:
     window = PathWindow(100)
     trips = session_trips(samples, rtt_us)
-    window.note(0.0, trips=trips, session=None, streams=())
+    window.record_round(0.0, trips=trips, session=None, streams=())
     for found, sample in zip(list(window._trips)[1:], samples[1:], strict=True):
         assert found == pytest.approx(sample, abs=16)
 
@@ -138,15 +138,21 @@ def test_computed_back_each_sample_is_the_one_that_was_there(
 def test_a_sample_that_cannot_be_told_is_a_ping_that_is_plausible() -> None:
     settled = counters(rtt_us=50, rttvar_us=5, min_rtt_us=40, delivered=3)
     for trips, expected in (
-        ([Trip(900.0, None)], 900.0),  # there is no kernel to ask
-        ([Trip(900.0, settled)], 70.0),  # the first: 50 and four times the deviation
-        ([Trip(60.0, settled)], 60.0),
-        ([Trip(9.0, settled), Trip(900.0, settled)], 70.0),  # nothing was acknowledged between
-        ([Trip(9.0, settled), Trip(900.0, settled._replace(delivered=99))], 70.0),
-        ([Trip(9.0, settled), Trip(900.0, settled._replace(key="new", delivered=4))], 70.0),
+        ([PingSample(900.0, None)], 900.0),  # there is no kernel to ask
+        ([PingSample(900.0, settled)], 70.0),  # the first: 50 and four times the deviation
+        ([PingSample(60.0, settled)], 60.0),
+        (
+            [PingSample(9.0, settled), PingSample(900.0, settled)],
+            70.0,
+        ),  # nothing was acknowledged between
+        ([PingSample(9.0, settled), PingSample(900.0, settled._replace(delivered=99))], 70.0),
+        (
+            [PingSample(9.0, settled), PingSample(900.0, settled._replace(key="new", delivered=4))],
+            70.0,
+        ),
     ):
         window = PathWindow(10)
-        window.note(100.0, trips=trips, session=None, streams=())
+        window.record_round(100.0, trips=trips, session=None, streams=())
         assert window.newest_us == expected
 
 
@@ -189,10 +195,10 @@ def test_a_queue_that_this_node_fills_is_no_longer_way_for_half_a_minute() -> No
     window = PathWindow(2)
     pings(window, 0.0, 300.0)
     assert moving(window, 1.0) == 300.0
-    assert moving(window, FILLED_SECONDS) == 300.0
-    assert moving(window, FILLED_SECONDS + 1) == 9_000.0
+    assert moving(window, OWN_QUEUE_SECONDS) == 300.0
+    assert moving(window, OWN_QUEUE_SECONDS + 1) == 9_000.0
     # It rests, and the pings find out.
-    pings(window, FILLED_SECONDS + 2, 310.0)
+    pings(window, OWN_QUEUE_SECONDS + 2, 310.0)
     assert measured(window).min_rtt_us == 310.0
 
 
@@ -323,13 +329,13 @@ def test_whatever_counters_say_the_figures_are_possible_and_the_window_bounded(
         assert result.samples <= samples
         assert result.measured == (result.rtt_us > 0)
         assert result.measured == (result.min_rtt_us > 0)
-        assert result.rates <= MOST_ROUNDS
+        assert result.rates <= MAX_ROUNDS
         assert result.rate_spread >= 0
 
 
 def test_any_number_of_connections_leaves_a_bounded_memory() -> None:
     window = PathWindow(10)
-    for index in range(MOST_CONNECTIONS + 50):
+    for index in range(MAX_CONNECTIONS + 50):
         pings(window, float(index), streams=[stream(str(index), delivered=20, segments=20)])
-    assert len(window._last) == MOST_CONNECTIONS
-    assert len(window._counts) <= MOST_ROUNDS
+    assert len(window._last) == MAX_CONNECTIONS
+    assert len(window._counts) <= MAX_ROUNDS

@@ -43,33 +43,33 @@ class MemoryLink(V1Link):
         sizes = dict.fromkeys(("max_chunk_bytes", "send_window", "receive_window"), MAX_CHUNK_BYTES)
         super().__init__(stream, peer=peer, link_id=wire.link_id, nursery=wire.nursery, **sizes)
         self._wire = wire
-        self.outbound.load = self._carry
+        self.outbound.prefetch_loop = self._carry
 
-    async def in_thread(self, function: Any, *arguments: object) -> Any:
+    async def run_in_thread(self, function: Any, *arguments: object) -> Any:
         return function(*arguments)  # a thread costs more than the small chunks of tests
 
-    async def _farewell(self) -> None:
+    async def _send_bye_and_close(self) -> None:
         self._wire.lose("the link was closed")
 
     async def _carry(self) -> None:
         out = self.outbound
         while True:
-            sending, wait, why = out._choose(pipes=False)
+            sending, wait, why = out._pick_next(pipes=False)
             if sending is None:
-                await out._idle(wait, why)
+                await out._wait_for_work(wait, why)
                 continue
             out._rotate(sending)
             if piece := await sending.next_piece():
-                out._charge(sending, 0 if piece.zeros else piece.size, 0)
+                out._charge_limits(sending, 0 if piece.zeros else piece.size, 0)
                 await trio.sleep(0 if piece.zeros else self._wire.faults.chunk_delay)
                 if not sending.finished:
                     await self._deliver(sending, piece)
 
     async def _deliver(self, sending: SendingObject, piece: Piece) -> None:
         faults, inbound = self._wire.faults, self.other.inbound
-        receiving = inbound.moving.get(sending.key)
+        receiving = inbound.active.get(sending.key)
         if receiving is None:
-            sending.refused(ErrorNumber.NOT_FOUND, 0)
+            sending.on_refused(ErrorNumber.NOT_FOUND, 0)
             return
         offset, payload = piece.first * sending.chunk_bytes, piece.frame[HEADER_BYTES:]
         if piece.zeros:
@@ -85,10 +85,10 @@ class MemoryLink(V1Link):
             inbound.received_bytes += piece.size
             inbound.wire_bytes += piece.size
         if failure:
-            sending.refused(ErrorNumber.SYSTEM, failure)
+            sending.on_refused(ErrorNumber.SYSTEM, failure)
             return
         receiving.finish_if_done()
-        sending.acknowledged(piece)
+        sending.on_acked(piece)
         if faults.lose_after is not None and not piece.zeros:
             faults.lose_after -= 1
             if faults.lose_after <= 0:

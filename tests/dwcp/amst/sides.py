@@ -31,7 +31,7 @@ class Relay:
     def __init__(self, nursery: trio.Nursery, port: int) -> None:
         self.refuses = False
         self.accepted = 0
-        self.heard = bytearray()
+        self.reports = bytearray()
         """The first bytes on the wire."""
         self.port = 0
         self._nursery = nursery
@@ -65,8 +65,8 @@ class Relay:
                     await trio.open_tcp_stream("127.0.0.1", self._to) as far,
                     trio.open_nursery() as nursery,
                 ):
-                    nursery.start_soon(_copy, near, far, nursery.cancel_scope, self.heard)
-                    nursery.start_soon(_copy, far, near, nursery.cancel_scope, self.heard)
+                    nursery.start_soon(_copy, near, far, nursery.cancel_scope, self.reports)
+                    nursery.start_soon(_copy, far, near, nursery.cancel_scope, self.reports)
             finally:
                 self._scopes.discard(scope)
 
@@ -91,7 +91,7 @@ class Side:
         self.mode = mode
         self.versions: tuple[int, ...] = (3, 1)
         self.settings = AmstSettings(**{"chunk_bytes": CHUNK, "rdma": "off", **settings})
-        self.rdma = Rdma(wanted=self.settings.rdma == "auto", device=self.settings.rdma_device)
+        self.rdma = Rdma(enabled=self.settings.rdma == "auto", device=self.settings.rdma_device)
         self.mode_of: Callable[[str], str] | None = None
         self.asks = 0
         self.links: Links
@@ -122,7 +122,7 @@ class Side:
             book=AddressBook(self._directory / f"{self.id}.json"),
             rdma=self.rdma,
             versions=self.versions,
-            open_v1=v1.supervisor,
+            open_v1=v1.create_supervisor,
             mode_of=self.mode_of,
         )
         nursery.start_soon(self.rdma.run)

@@ -34,17 +34,17 @@ class Peer:
         self.sequence += 1
         return wire.write_header(Frame(kind, **fields), 0) + payload
 
-    async def say(self, kind: FrameType, payload: bytes = b"", **fields: Any) -> None:
+    async def notify(self, kind: FrameType, payload: bytes = b"", **fields: Any) -> None:
         await self.stream.send_all(self.frame(kind, payload, **fields))
 
     async def say_chunk(self, index: int, data: bytes, number: int = 1) -> None:
         payload = data + wire.content_checksum(data)
-        await self.say(
+        await self.notify(
             FrameType.DATA, payload, object=number, offset=index * CHUNK, raw_size=len(data)
         )
 
     async def acknowledge(self, *acks: Ack) -> None:
-        await self.say(FrameType.ACK, wire.write_acks(acks))
+        await self.notify(FrameType.ACK, wire.write_acks(acks))
 
     async def _take(self, size: int) -> bytes:
         while len(self._input) < size:

@@ -38,7 +38,7 @@ from novacron.dwcp.amst.transfers.messages import (
     Start,
     Trouble,
 )
-from novacron.dwcp.hde.dictionary import SHIPPED, file_of
+from novacron.dwcp.hde.dictionary import SHIPPED, serialize_dictionary
 from novacron.dwcp.hde.training import DEFAULT_BYTES, train_content
 from novacron.dwcp.messages import Message, pack
 
@@ -230,4 +230,4 @@ def shipped_content() -> bytes:
 
 if __name__ == "__main__":
     path = SHIPPED / f"{SHIPPED_VERSION}.zdict"
-    path.write_bytes(file_of(SHIPPED_VERSION, shipped_content()))
+    path.write_bytes(serialize_dictionary(SHIPPED_VERSION, shipped_content()))

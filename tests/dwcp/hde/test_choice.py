@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from novacron.config.schema import HdeSettings
-from novacron.dwcp.hde.choice import chosen, default, fault_of
+from novacron.dwcp.hde.choice import default_coding, parse_coding, validate_codec
 from novacron.dwcp.link import Coding
 
 
@@ -20,7 +20,7 @@ from novacron.dwcp.link import Coding
     ],
 )
 def test_the_configuration_says_how_by_default(settings: dict[str, object], coding: Coding) -> None:
-    assert default(HdeSettings.model_validate(settings)) == coding
+    assert default_coding(HdeSettings.model_validate(settings)) == coding
 
 
 NODE = Coding("fixed", "zstd", 7, level_max=5)
@@ -39,16 +39,16 @@ NODE = Coding("fixed", "zstd", 7, level_max=5)
     ],
 )
 def test_a_transfer_may_have_it_otherwise(text: str, coding: Coding) -> None:
-    assert fault_of(text) == ""
-    assert chosen(text, NODE) == coding
+    assert validate_codec(text) == ""
+    assert parse_coding(text, NODE) == coding
 
 
 def test_zstd_has_its_own_level_where_the_node_uses_lz4() -> None:
-    assert chosen("zstd", Coding("fixed", "lz4", 1)).level == 3
+    assert parse_coding("zstd", Coding("fixed", "lz4", 1)).level == 3
 
 
 @pytest.mark.parametrize(
     "text", ["gzip", "zstd:", "zstd:20", "zstd:-8", "lz4:2", "auto\n", "ZSTD", "zstd:³", "off:1"]
 )
 def test_anything_else_is_refused(text: str) -> None:
-    assert fault_of(text)
+    assert validate_codec(text)

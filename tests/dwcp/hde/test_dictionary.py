@@ -11,9 +11,9 @@ from novacron.dwcp.hde.dictionary import (
     KEY,
     MAX_BYTES,
     SHIPPED,
-    file_of,
     read_dictionary,
     retrained_id,
+    serialize_dictionary,
     shipped_paths,
 )
 from novacron.dwcp.hde.errors import DictionaryError
@@ -35,7 +35,7 @@ def test_the_shipped_ones_are_whole_and_called_by_their_ids() -> None:
 
 def test_one_of_an_operator_has_an_id_that_comes_from_its_content(tmp_path: Path) -> None:
     path = tmp_path / "own.zdict"
-    path.write_bytes(file_of(retrained_id(CONTENT), CONTENT))
+    path.write_bytes(serialize_dictionary(retrained_id(CONTENT), CONTENT))
     found = read_dictionary(path, key=KEY)
     assert found.retrained
     assert found.content == CONTENT
@@ -50,9 +50,9 @@ DAMAGED: list[tuple[bytes, str]] = [
     (ONE[:-1] + bytes([ONE[-1] ^ 1]), "SHA-256 is another"),
     (b"\x37\xa4\x30\xec" + ONE[4:], "no dictionary of novacron"),
     (ONE[:4] + b"\x02" + ONE[5:], "its format is 2"),
-    (file_of(1, b"no dictionary of zstd"), "no zstd dictionary"),
-    (file_of(0, CONTENT), "id cannot be 0"),
-    (file_of(0x8000, CONTENT), "id cannot be 32768"),
+    (serialize_dictionary(1, b"no dictionary of zstd"), "no zstd dictionary"),
+    (serialize_dictionary(0, CONTENT), "id cannot be 0"),
+    (serialize_dictionary(0x8000, CONTENT), "id cannot be 32768"),
     (HEADER.pack(b"NCZD", 1, 1, MAX_BYTES + 1, bytes(32)), "are the most"),
 ]
 
@@ -91,7 +91,7 @@ def test_one_that_zstd_does_not_take_is_done_without(tmp_path: Path) -> None:
     # Whole by its header, and with tables that no zstd could have made.
     content = CONTENT[:8] + bytes(200)
     path = tmp_path / "odd.zdict"
-    path.write_bytes(file_of(retrained_id(content), content))
+    path.write_bytes(serialize_dictionary(retrained_id(content), content))
     codec = MessageCodec(str(path))
     codec.load()
     assert [one.id for one in codec.dictionaries] == [1]

@@ -132,11 +132,11 @@ def test_a_flipped_bit_is_no_other_error(bit: int) -> None:
 
 def test_both_ends_come_to_the_same_dictionary() -> None:
     digest = CODEC.dictionaries[0].digest
-    assert CODEC.common({SHIPPED: digest}) == SHIPPED
-    assert CODEC.common({SHIPPED: digest, 40000: digest}) == SHIPPED
+    assert CODEC.best_shared_id({SHIPPED: digest}) == SHIPPED
+    assert CODEC.best_shared_id({SHIPPED: digest, 40000: digest}) == SHIPPED
     # The id alone does not make it the same.
-    assert CODEC.common({SHIPPED: bytes(32)}) == 0
-    assert CODEC.common({}) == 0
+    assert CODEC.best_shared_id({SHIPPED: bytes(32)}) == 0
+    assert CODEC.best_shared_id({}) == 0
 
 
 def test_zstandard_is_not_imported_before_a_dictionary_is_needed() -> None:

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from novacron.dwcp.hde.report import (
+    EMPTY_REPORT,
     MAX_DECISIONS,
-    NOTHING,
     Coded,
     CodingReport,
     Decision,
@@ -46,16 +46,16 @@ def test_objects_and_attempts_add_up() -> None:
     assert both.ratio == 600 / 304
     assert both.cpu_seconds == StageSeconds(read=0.5, encode=1.25, seal=0.125)
     assert [one.at for one in both.decisions] == [0.5, 1.0, 2.0]
-    assert ONE.plus(NOTHING) == ONE
+    assert ONE.plus(EMPTY_REPORT) == ONE
 
 
 def test_what_was_not_sent_has_no_ratio() -> None:
-    assert NOTHING.ratio is None
+    assert EMPTY_REPORT.ratio is None
     assert CodingReport(zero=Coded(1, 4096, 0)).ratio is None
 
 
 def test_the_last_decisions_are_kept_and_no_more() -> None:
-    found = NOTHING
+    found = EMPTY_REPORT
     for at in range(3 * MAX_DECISIONS):
         found = found.plus(CodingReport(decisions=(decision(float(at)),)))
     assert [one.at for one in found.decisions] == [
@@ -66,8 +66,8 @@ def test_the_last_decisions_are_kept_and_no_more() -> None:
 def test_it_is_the_same_after_it_was_written_and_read() -> None:
     both = ONE.plus(TWO)
     document = json.loads(json.dumps(both.as_json()))
-    assert CodingReport.of_json(document) == both
-    assert CodingReport.of_json({}) == NOTHING
+    assert CodingReport.from_json(document) == both
+    assert CodingReport.from_json({}) == EMPTY_REPORT
 
 
 def changed(**changes: Any) -> dict[str, Any]:
@@ -91,4 +91,4 @@ def changed(**changes: Any) -> dict[str, Any]:
 )
 def test_what_is_no_report_is_refused(document: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match=r"report|number|text"):
-        CodingReport.of_json(document)
+        CodingReport.from_json(document)

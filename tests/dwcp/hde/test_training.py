@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from novacron.dwcp.hde.dictionary import file_of, read_dictionary, shipped_paths
+from novacron.dwcp.hde.dictionary import read_dictionary, serialize_dictionary, shipped_paths
 from novacron.dwcp.hde.errors import TrainingError
 from novacron.dwcp.hde.training import (
     DEFAULT_BYTES,
     MIN_SAMPLES,
-    gain_of,
+    measure_gain,
     read_samples,
     train,
 )
@@ -63,10 +63,10 @@ def test_the_same_messages_make_the_same_dictionary_in_any_order() -> None:
 def test_a_trained_one_can_be_written_and_read(tmp_path: Path) -> None:
     made = train(SAMPLES).dictionary
     path = tmp_path / "own.zdict"
-    path.write_bytes(file_of(made.id, made.content))
+    path.write_bytes(serialize_dictionary(made.id, made.content))
     read = read_dictionary(path)
     assert (read.id, read.digest, read.content) == (made.id, made.digest, made.content)
-    assert gain_of(read, SAMPLES[:50]).messages == 50
+    assert measure_gain(read, SAMPLES[:50]).messages == 50
 
 
 @pytest.mark.parametrize(

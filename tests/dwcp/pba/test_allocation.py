@@ -6,7 +6,7 @@ import random
 import numpy
 import pytest
 
-from bench.pba_deadlines import measure
+from bench.pba.deadlines import measure
 from novacron.dwcp.pba.allocation import Allocator, Claim, allocate
 from novacron.dwcp.pba.traces import Trace
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy
 import pytest
 
-from bench.pba_model import WEIGHTS, load
+from bench.pba.model import WEIGHTS, load
 from novacron.dwcp.pba.model import Model
 from novacron.dwcp.pba.predictor import Predictor
 
@@ -51,7 +51,7 @@ def test_the_gate_leaves_a_bad_model_and_tries_its_successor():
     assert last.expert != "lstm"
     assert last.q50[0] == pytest.approx(1e7, rel=0.2)
     assert predictor.quality().model_loss > 3 * predictor.quality().simple_loss
-    predictor.use(SHIPPED)
+    predictor.set_model(SHIPPED)
     assert predictor.quality().count == 0
     assert feed(predictor, [1e7])[0].expert == "lstm"
 
@@ -66,10 +66,10 @@ def test_a_jump_is_believed(model):
 def test_the_band_of_an_idle_link_widens():
     predictor = Predictor(SHIPPED)
     before = feed(predictor, noisy(40))[-1]
-    predictor.idle("a", 3600)
+    predictor.record_idle("a", 3600)
     after = predictor.forecast("a")
     assert after.q10[-1] < before.q10[-1] < before.q90[-1] < after.q90[-1]
-    predictor.forget("a")
+    predictor.remove_link("a")
     assert predictor.forecast("a") is predictor.transfer_time("a", 1) is None
 
 
@@ -90,7 +90,7 @@ def dropped():
 
 @pytest.mark.parametrize(("pause", "fast_seconds"), [(450, 50), (9000, 100)])
 def test_a_transfer_across_the_drop_of_a_token_bucket_is_timed(dropped, pause, fast_seconds):
-    dropped.idle("a", pause)
+    dropped.record_idle("a", pause)
     median = dropped.transfer_time("a", fast_seconds * 1e9 + 200 * 1e8)[1]
     assert median == pytest.approx(fast_seconds + 200, rel=0.02)
     last = feed(dropped, [1e9] * (fast_seconds - 2))[-1]
@@ -99,6 +99,6 @@ def test_a_transfer_across_the_drop_of_a_token_bucket_is_timed(dropped, pause, f
 
 @pytest.mark.parametrize(("pause", "rate"), [(0, 1e9), (9000, 1e8)])
 def test_a_bucket_that_the_link_contradicts_is_forgotten(dropped, pause, rate):
-    dropped.idle("a", pause)
+    dropped.record_idle("a", pause)
     assert "bucket" in dropped.forecast("a").why
     assert "bucket" not in feed(dropped, [rate] * 3)[-1].why

@@ -7,15 +7,15 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from novacron.api.operations.answers import PredictedLink
+from novacron.api.operations.responses import PredictedLink
 from novacron.config.schema import DwcpSettings
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.link import LinkCounters, LinkStatistics, Progress, StreamStatistics
 from novacron.dwcp.pba import history
-from novacron.dwcp.pba.flows import MoveFlow
+from novacron.dwcp.pba.flows import MigrationFlow
 from novacron.dwcp.pba.history import History, Point
 from novacron.dwcp.pba.service import Pba
-from novacron.orchestration.migration.timetable import far_nodes
+from novacron.orchestration.migration.timetable import slow_link_nodes
 
 
 class Wire:
@@ -71,33 +71,33 @@ async def test_only_full_links_are_learned_and_a_restart_forgets_nothing(running
         PredictedLink(name="a", **full)
         assert (full["state"], len(full["history"])) == ("full", 5)
         assert (held["state"], held["band"], held["rate_bps"]) == ("sending", None, 1e6)
-        assert await far_nodes(SimpleNamespace(pba=pba), "abc", 10**9) == {"a"}
+        assert await slow_link_nodes(SimpleNamespace(pba=pba), "abc", 10**9) == {"a"}
     async with running() as pba:
         assert (await pba.series())["a"] == [1e6] * 11
-        band = await pba.rate("a", 2e7)
+        band = await pba.predict_rate("a", 2e7)
         assert band.low <= band.median == pytest.approx(1e6, rel=0.1)
         await trio.sleep(3600)
-        assert await pba.rate("a", 2e7) is None
+        assert await pba.predict_rate("a", 2e7) is None
 
 
 async def test_the_limit_of_the_node_is_a_part_of_the_link(running, autojump_clock):
     async with running(Wire("a", 1e6, full=False), limit_bps=10**6) as pba:
-        assert await pba.rate("a", 1e6)
+        assert await pba.predict_rate("a", 1e6)
 
 
 async def test_a_move_makes_room_for_another_until_its_guest_would_suffer(running, autojump_clock):
-    plain, pipe = MoveFlow("a", "db"), Pipe()
-    due = MoveFlow("a", "web", size_bytes=1e8, deadline_at=time.time() + 100)
+    plain, pipe = MigrationFlow("a", "db"), Pipe()
+    due = MigrationFlow("a", "web", size_bytes=1e8, deadline_at=time.time() + 100)
     async with running(Wire("a", 1e6)) as pba:
-        with pba.carrying("1", plain):
-            pba.attach(SimpleNamespace(service="vm.disk.1", sending=pipe))
+        with pba.register_migration("1", plain):
+            pba.attach_stream(SimpleNamespace(service="vm.disk.1", sending=pipe))
             await trio.sleep(2)
             assert pipe.rate == 0
-            with pba.carrying("2", due):
+            with pba.register_migration("2", due):
                 await trio.sleep(2)
                 assert 0 < pipe.rate < 1e5
                 PredictedLink(name="a", **(await pba.view(0))[0])
-                plain.close_in()
+                plain.begin_final_phase()
                 await trio.sleep(2)
                 assert pipe.rate == 0
 
@@ -107,12 +107,12 @@ async def test_a_history_that_cannot_be_kept_costs_one_warning(
 ):
     (tmp_path / "dwcp" / "links.db").mkdir(parents=True)
     async with running(Wire("a", 1e6)) as pba:
-        assert await pba.rate("a", 1e6)
+        assert await pba.predict_rate("a", 1e6)
     assert caplog.text.count("cannot be kept") == 1
 
 
 async def test_the_history_is_bounded_and_has_one_row_a_second(tmp_path, monkeypatch):
-    monkeypatch.setattr(history, "MOST_ROWS", 3)
+    monkeypatch.setattr(history, "MAX_ROWS", 3)
     kept = History(tmp_path / "links.db", DataDirectory(tmp_path))
     await kept.open()
     await kept.add([("a", Point(at // 2, 1.0, None, None)) for at in range(10)])

@@ -7,11 +7,11 @@ import pytest
 
 from novacron.dwcp.pba import training
 from novacron.dwcp.pba.experts import FEATURES, HORIZONS
-from novacron.dwcp.pba.model import HIDDEN, SHAPES, Model
+from novacron.dwcp.pba.model import HIDDEN_UNITS, SHAPES, Model
 
 
 def test_gradients_are_the_slopes_of_the_loss(monkeypatch):
-    monkeypatch.setattr(training, "_loss_slopes", lambda errors: 2 * errors)
+    monkeypatch.setattr(training, "_loss_gradients", lambda errors: 2 * errors)
     random = numpy.random.default_rng(0)
     weights = {name: random.normal(0, 0.2, shape) for name, shape in SHAPES.items()}
     examples = [random.random((6, 3, width)) for width in (FEATURES, len(HORIZONS), len(HORIZONS))]
@@ -19,14 +19,16 @@ def test_gradients_are_the_slopes_of_the_loss(monkeypatch):
 
     def loss(changed):
         model, total = Model(weights | changed), 0
-        hidden = cell = numpy.zeros((3, HIDDEN))
+        hidden = cell = numpy.zeros((3, HIDDEN_UNITS))
         for features, target, count, kept in zip(*examples, strict=True):
             hidden, cell, _ = model.step(features, hidden * kept, cell * kept)
             errors = model.corrections(features, hidden) - target[:, None]
             total += (count[:, None] * errors**2).sum()
         return total
 
-    for name, slope in training.gradients(weights, numpy.zeros((2, 3, HIDDEN)), *examples).items():
+    for name, slope in training.gradients(
+        weights, numpy.zeros((2, 3, HIDDEN_UNITS)), *examples
+    ).items():
         nudge = random.normal(0, 1e-6, slope.shape)
         rise = loss({name: weights[name] + nudge}) - loss({name: weights[name] - nudge})
         assert rise == pytest.approx(2 * (slope * nudge).sum(), rel=1e-5)

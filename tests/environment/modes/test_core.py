@@ -11,9 +11,9 @@ from novacron.environment.modes.core import (
     HYBRID,
     INTERNET,
     MODES,
-    explain,
-    leader,
-    score,
+    choose_mode,
+    explain_mode,
+    score_path,
 )
 from novacron.environment.path import PathMeasure
 from tests.environment.modes.measures import BETWEEN, FAR, NEAR, devices, measure, measures
@@ -22,7 +22,7 @@ GBIT = 10**9 // 8
 
 
 def mode_of(found: PathMeasure, rdma: bool | None = False) -> str:
-    return leader(score(found, rdma=rdma), None, 0.1)
+    return choose_mode(score_path(found, rdma=rdma), None, 0.1)
 
 
 @pytest.mark.parametrize(
@@ -70,12 +70,12 @@ def test_a_path_is_what_the_table_of_modes_says(
 def test_scores_lie_between_nothing_and_one_and_one_mode_always_leads(
     found: PathMeasure, rdma: bool | None
 ) -> None:
-    scores = score(found, rdma=rdma)
+    scores = score_path(found, rdma=rdma)
     assert all(0.0 <= scores.of(mode) <= 1.0 for mode in MODES)
-    assert leader(scores, None, 0.1) in MODES
+    assert choose_mode(scores, None, 0.1) in MODES
     assert max(scores.of(mode) for mode in MODES) >= 0.5
     for mode in MODES:
-        assert explain(scores, mode)
+        assert explain_mode(scores, mode)
 
 
 @given(measures(), devices, st.floats(1, 50))
@@ -89,7 +89,7 @@ def test_a_longer_round_trip_never_looks_more_like_a_datacenter_nor_less_like_th
         jitter_us=max(found.jitter_us, 250.0) * factor,
     )
     nearer = found._replace(jitter_us=max(found.jitter_us, 250.0))
-    before, after = score(nearer, rdma=rdma), score(farther, rdma=rdma)
+    before, after = score_path(nearer, rdma=rdma), score_path(farther, rdma=rdma)
     assert after.datacenter <= before.datacenter + 1e-9
     assert after.internet >= before.internet - 1e-9
 
@@ -99,8 +99,8 @@ def test_more_jitter_never_looks_more_like_a_datacenter_nor_less_like_the_intern
     found: PathMeasure, rdma: bool | None, one: float, other: float
 ) -> None:
     low, high = sorted((one, other))
-    before = score(found._replace(jitter_us=found.rtt_us * low), rdma=rdma)
-    after = score(found._replace(jitter_us=found.rtt_us * high), rdma=rdma)
+    before = score_path(found._replace(jitter_us=found.rtt_us * low), rdma=rdma)
+    after = score_path(found._replace(jitter_us=found.rtt_us * high), rdma=rdma)
     assert after.datacenter <= before.datacenter + 1e-9
     assert after.internet >= before.internet - 1e-9
 
@@ -110,8 +110,8 @@ def test_more_loss_never_looks_more_like_a_datacenter_nor_less_like_the_internet
     found: PathMeasure, rdma: bool | None, one: float, other: float
 ) -> None:
     low, high = sorted((one, other))
-    before = score(found._replace(loss=low), rdma=rdma)
-    after = score(found._replace(loss=high), rdma=rdma)
+    before = score_path(found._replace(loss=low), rdma=rdma)
+    after = score_path(found._replace(loss=high), rdma=rdma)
     assert after.datacenter <= before.datacenter + 1e-9
     assert after.internet >= before.internet - 1e-9
 
@@ -123,8 +123,8 @@ def test_more_segments_lost_of_as_many_never_look_less_like_the_internet(
     few, many = sorted((min(one, segments), min(other, segments)))
     if not segments:
         return
-    before = score(found._replace(segments=segments, loss=few / segments), rdma=rdma)
-    after = score(found._replace(segments=segments, loss=many / segments), rdma=rdma)
+    before = score_path(found._replace(segments=segments, loss=few / segments), rdma=rdma)
+    after = score_path(found._replace(segments=segments, loss=many / segments), rdma=rdma)
     assert after.internet >= before.internet - 1e-9
     assert after.datacenter <= before.datacenter + 1e-9
 
@@ -134,24 +134,24 @@ def test_a_higher_rate_never_looks_less_like_a_datacenter(
     found: PathMeasure, rdma: bool | None, one: int, other: int
 ) -> None:
     low, high = sorted((one, other))
-    before = score(found._replace(rate_bps=low), rdma=rdma)
-    after = score(found._replace(rate_bps=high), rdma=rdma)
+    before = score_path(found._replace(rate_bps=low), rdma=rdma)
+    after = score_path(found._replace(rate_bps=high), rdma=rdma)
     assert after.datacenter >= before.datacenter - 1e-9
     assert after.internet == before.internet
 
 
 def known(found: PathMeasure, rdma: bool | None = None) -> set[tuple[str, str]]:
-    scores = score(found, rdma=rdma)
+    scores = score_path(found, rdma=rdma)
     return {(each.mode, each.name) for each in scores.indicators if each.value is not None}
 
 
 def test_what_was_not_measured_counts_neither_for_nor_against() -> None:
     bare = measure(jitter_us=0, samples=1)
     assert known(bare) == {(DATACENTER, "round_trip"), (INTERNET, "round_trip")}
-    assert score(bare, rdma=None).datacenter == 1.0
+    assert score_path(bare, rdma=None).datacenter == 1.0
     # Measured and found wanting is another thing.
     assert (DATACENTER, "rdma") in known(bare, rdma=False)
-    assert score(bare, rdma=False).datacenter == pytest.approx(5 / 6)
+    assert score_path(bare, rdma=False).datacenter == pytest.approx(5 / 6)
 
 
 @pytest.mark.parametrize(
@@ -182,13 +182,13 @@ def test_jitter_that_the_hosts_may_have_made_is_not_held_against_a_datacenter() 
 def test_the_present_mode_stays_unless_another_is_better_by_the_hysteresis(
     found: PathMeasure, rdma: bool | None, present: str, hysteresis: float
 ) -> None:
-    scores = score(found, rdma=rdma)
-    chosen = leader(scores, present, hysteresis)
+    scores = score_path(found, rdma=rdma)
+    chosen = choose_mode(scores, present, hysteresis)
     if chosen != present:
         assert scores.of(chosen) - scores.of(present) >= hysteresis - 1e-6
         assert scores.of(chosen) == max(scores.of(mode) for mode in MODES)
     # Whoever won stays, with the same scores: there is no way around in a circle.
-    assert leader(scores, chosen, hysteresis) == chosen
+    assert choose_mode(scores, chosen, hysteresis) == chosen
 
 
 def test_around_a_bound_the_mode_that_is_there_stays() -> None:
@@ -196,18 +196,18 @@ def test_around_a_bound_the_mode_that_is_there_stays() -> None:
     wandering = [measure(rtt_us=rtt) for rtt in (51_000, 51_500, 50_600, 51_400)]
     for there in (INTERNET, HYBRID):
         for found in wandering:
-            assert leader(score(found, rdma=False), there, 0.1) == there
-    alone = {leader(score(found, rdma=False), None, 0.1) for found in wandering}
+            assert choose_mode(score_path(found, rdma=False), there, 0.1) == there
+    alone = {choose_mode(score_path(found, rdma=False), None, 0.1) for found in wandering}
     assert alone == {INTERNET, HYBRID}
-    assert leader(score(measure(rtt_us=44_000), rdma=False), INTERNET, 0.1) == HYBRID
-    assert leader(score(measure(rtt_us=56_000), rdma=False), HYBRID, 0.1) == INTERNET
+    assert choose_mode(score_path(measure(rtt_us=44_000), rdma=False), INTERNET, 0.1) == HYBRID
+    assert choose_mode(score_path(measure(rtt_us=56_000), rdma=False), HYBRID, 0.1) == INTERNET
 
 
 def test_the_reason_names_what_speaks_for_it_what_against_and_what_nobody_knows() -> None:
-    said = explain(score(NEAR, rdma=False), DATACENTER)
+    said = explain_mode(score_path(NEAR, rdma=False), DATACENTER)
     assert said == (
         "round trip 0.28 ms (below 1 ms), jitter 3 % of the round trip (below 10 %); "
         "not: an RDMA device in this node; "
         "not known: rate (a line of 10 Gbit/s or more), loss (below 0.001 %)"
     )
-    assert explain(score(BETWEEN, rdma=False), HYBRID).startswith("mixed (")
+    assert explain_mode(score_path(BETWEEN, rdma=False), HYBRID).startswith("mixed (")

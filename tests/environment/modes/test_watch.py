@@ -168,7 +168,7 @@ async def test_a_forced_mode_stays_and_tells_what_there_would_be(make: Make) -> 
 async def test_the_figures_of_paths_are_bounded_and_go_with_the_path(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(metrics, "MOST_PEERS", 3)
+    monkeypatch.setattr(metrics, "MAX_PEERS", 3)
     environment = make()
     async with running(environment):
         await environment.wait_facts()

@@ -90,7 +90,7 @@ def _seen(scene: Scene, ahead: float) -> None:
     """The node has seen a time that lies *ahead* seconds in the future of the clock now."""
     path = scene.data / "secrets/clock.json"
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    body = {"version": 1, "newest": documents.to_text(time.time() + ahead)}
+    body = {"version": 1, "newest": documents.format_time(time.time() + ahead)}
     path.write_bytes(documents.encode(body))
 
 

@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager, contextmanager, nullcontext
 import trio
 
 from novacron._native import tcp
-from novacron.dwcp.acp.algorithms import Policy, choose
+from novacron.dwcp.acp.algorithms import Policy, choose_for_path
 from novacron.dwcp.amst.links.congestion import Choice, Congestion
 from novacron.dwcp.amst.links.native import NativeEngine, NativeLink
 from novacron.dwcp.amst.links.wire import HELLO_BYTES
@@ -72,7 +72,7 @@ async def connect(
     await listener.bind((pair.right.address, 0))
     listener.listen()
     if listens:
-        assert answering.listen(listener.fileno()) == ""
+        assert answering.prepare_listener(listener.fileno()) == ""
     near = trio.socket.socket()
     with trio.fail_after(PATIENCE):
         choice = asking.apply(near.fileno(), pair.right.address, "far")
@@ -191,7 +191,7 @@ async def test_dctcp_is_used_on_both_ends_and_its_marks_are_counted(veth_pair: V
 async def test_a_link_is_paced_over_a_wire_with_delay(veth_pair: VethPair) -> None:
     content, memory = secrets.token_bytes(SIZE), bytearray(SIZE)
     async with joined(veth_pair, datacenter(), datacenter()) as (near, far):
-        near.pace(8 << 20)
+        near.set_pacing_rate(8 << 20)
         with open_netem(veth_pair.left, "delay", "10ms", "limit", "10000"):
             incoming = far.receive_object(1, 0, Target(SIZE, memory=memory), chunk_bytes=CHUNK)
             outgoing = near.send_object(1, 0, Source(SIZE, memory=content), chunk_bytes=CHUNK)
@@ -200,7 +200,7 @@ async def test_a_link_is_paced_over_a_wire_with_delay(veth_pair: VethPair) -> No
                 await incoming.wait()
             rates = [stream.pacing_rate for stream in near.streams()]
             for stream in near.streams():
-                assert near.use_congestion(stream.id, "cubic") == ""
+                assert near.set_congestion(stream.id, "cubic") == ""
             names = {stream.congestion for stream in near.streams()}
             await outgoing.aclose()
             await incoming.aclose()
@@ -217,9 +217,9 @@ async def test_dctcp_is_refused_over_a_hop_of_twenty_milliseconds(veth_pair: Vet
     ):
         assert tcp.info(made.near.fileno()).ecn  # it was agreed on, and is not enough
         assert made.asking.wanted == "dctcp"
-        assert made.asking.got == tcp.chosen(made.near.fileno()) == "bbr"
+        assert made.asking.got == tcp.get_algorithm(made.near.fileno()) == "bbr"
         assert "no dctcp over a wide-area hop" in made.asking.why
-        assert tcp.chosen(made.far.fileno()) == "bbr"
+        assert tcp.get_algorithm(made.far.fileno()) == "bbr"
 
 
 async def test_dctcp_is_refused_where_the_answering_node_does_not_allow_it(
@@ -245,7 +245,7 @@ async def test_the_algorithm_follows_delay_and_losses(veth_pair: VethPair) -> No
         wire = open_netem(veth_pair.left, *netem) if netem else nullcontext()
         with wire, both_closed(await connect(veth_pair, plain, plain, listens=False)) as made:
             measure = await exchange(made)
-        found = choose(measure, False, policy)
+        found = choose_for_path(measure, False, policy)
         assert found.congestion in names, found
         if "loss" in netem:
             assert measure.loss > 0

@@ -12,7 +12,7 @@ import pytest
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.vm.qemu.launcher import PROGRAM, Child, Launch, Launcher
-from novacron.vm.qemu.processes import wait_ended
+from novacron.vm.qemu.processes import wait_for_exit
 from tests.vm.launching import nothing_left
 
 MOUNT = Path("/sys/fs/cgroup")
@@ -64,20 +64,20 @@ async def test_a_machine_is_held_to_its_limits_also_over_an_upgrade(
         await launcher.upgrade()
         [child] = await launcher.children()
     await launcher.kill("one", 9)
-    await wait_ended(child.pid, child.started)
+    await wait_for_exit(child.pid, child.started)
     await launcher.forget("one")
     assert not group.exists()
 
 
 async def test_one_that_takes_more_memory_ends_alone(launcher: Launcher) -> None:
     child = await start(launcher, "head -c 200000000 /dev/zero | tail", memory_max=32 * MIB)
-    await wait_ended(child.pid, child.started)
+    await wait_for_exit(child.pid, child.started)
     assert (await launcher.children())[0].status == "exit 137"
 
 
 async def test_an_older_landlock_confines_as_well(launcher: Launcher) -> None:
     child = await start(launcher, "cat /etc/passwd; echo mine >made; cat made; >made; rm made")
-    await wait_ended(child.pid, child.started)
+    await wait_for_exit(child.pid, child.started)
     said = (launcher.socket.parent / "log").read_text()
     assert said == "cat: /etc/passwd: Permission denied\nmine\n"
     assert os.listdir(launcher.socket.parent).count("made") == 0

@@ -166,6 +166,6 @@ def test_dctcp_can_be_chosen_and_is_read_back() -> None:
     run("modprobe", "tcp_dctcp")
     assert "dctcp" in tcp.available()
     with socket.socket() as sock:
-        assert tcp.chosen(sock.fileno()) != "dctcp"
-        tcp.choose(sock.fileno(), "dctcp")
-        assert tcp.chosen(sock.fileno()) == "dctcp"
+        assert tcp.get_algorithm(sock.fileno()) != "dctcp"
+        tcp.set_algorithm(sock.fileno(), "dctcp")
+        assert tcp.get_algorithm(sock.fileno()) == "dctcp"

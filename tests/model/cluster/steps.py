@@ -87,7 +87,7 @@ class Steps:
         self._recover_if_forgotten(fault, victims)
 
     def interrupt_task(self, random: Random) -> None:
-        name = random.choice(list(self.site.machines))
+        name = random.choice(list(self.site.vms))
         owner = self.site.places()[name]
         target = random.choice(self.site.without([owner]))
         command, victims = random.choice(
@@ -153,7 +153,7 @@ class Steps:
     def _recover_if_forgotten(self, fault: Fault, victims: list[Host]) -> None:
         """A VM without fail-over that came to its host after the backup waits for ``vm recover``."""
         host = self.site.places()[UNPROTECTED]
-        if fault is faults.restored and host in victims and UNPROTECTED not in host.machines():
+        if fault is faults.restored and host in victims and UNPROTECTED not in host.vms():
             recover = ("vm", "recover", UNPROTECTED, "--on", host.name)
             self.site.until(lambda: host.succeeds(*recover), "vm recover", 2)
 
@@ -196,11 +196,11 @@ class Steps:
             listed = host.ask("cluster/vms")
             vms = [(row["name"], row["state"]) for row in listed["vms"] + listed["elsewhere"]]
             return sorted(nodes) == [(one.name, "up") for one in site.hosts] and sorted(vms) == [
-                (name, "running") for name in sorted(site.machines)
+                (name, "running") for name in sorted(site.vms)
             ]
 
         site.until(lambda: all(map(agrees, site.hosts)), "all nodes to list the same", every=1.0)
-        site.until(lambda: all(map(site.has_image_lock, site.machines)), "the image locks")
+        site.until(lambda: all(map(site.has_image_lock, site.vms)), "the image locks")
 
 
 WEIGHTS = {

@@ -58,16 +58,16 @@ class Node:
 
 class Undo:
     def __init__(self) -> None:
-        self.owed: dict[str, tuple[str, Mapping[str, Any], bool]] = {}
+        self.incoming_ids: dict[str, tuple[str, Mapping[str, Any], bool]] = {}
 
     async def record(
         self, component: str, kind: str, arguments: Mapping[str, Any], *, until_stop: bool = False
     ) -> str:
-        self.owed["1"] = (kind, arguments, until_stop)
+        self.incoming_ids["1"] = (kind, arguments, until_stop)
         return "1"
 
     async def discharge(self, step: str) -> None:
-        del self.owed[step]
+        del self.incoming_ids[step]
 
 
 class Store:

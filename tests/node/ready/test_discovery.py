@@ -59,7 +59,7 @@ async def test_other_nodes_are_told_once_the_database_is_there(scene: Scene) -> 
 
 async def test_the_run_file_is_owed_until_the_stop_and_the_step_undoes_it(scene: Scene) -> None:
     await scene.start()
-    [(kind, arguments, until_stop)] = scene.undo.owed.values()
+    [(kind, arguments, until_stop)] = scene.undo.incoming_ids.values()
 
     assert until_stop
     Discovery.undo_handlers[kind](arguments)
@@ -72,7 +72,7 @@ async def test_a_stop_takes_everything_back(scene: Scene) -> None:
     await scene.discovery.shutdown()
 
     assert not scene.file.exists()
-    assert scene.undo.owed == {}
+    assert scene.undo.incoming_ids == {}
     assert "stopped" in scene.store.statements[-1][0]
 
 
@@ -83,7 +83,7 @@ async def test_a_broken_database_does_not_leave_the_run_file_behind(scene: Scene
         await scene.discovery.shutdown()
 
     assert not scene.file.exists()
-    assert scene.undo.owed == {}
+    assert scene.undo.incoming_ids == {}
 
 
 async def test_a_changed_address_is_published_anew_and_an_unchanged_one_is_not(

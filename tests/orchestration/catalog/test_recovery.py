@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from novacron.orchestration.catalog.records import TAKEOVERS, VMS, VmRecord
-from novacron.orchestration.catalog.settling import settle
+from novacron.orchestration.catalog.volume_sync import sync_with_volumes
 from novacron.orchestration.failover.hosted import STOPPED_REPLICA, Description
 from novacron.orchestration.migration.source import Settle
 from novacron.orchestration.requests import AddDisk, DeleteVm, MigrateVm, OfVm, TakeSnapshot
@@ -16,7 +16,7 @@ from novacron.orchestration.vms.locks import locked_volume
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Move, Taken
 from novacron.vm.storage.drivers import driver_for
-from tests.orchestration.hosts import MIB, create, disk_path, ended, failure, state, until
+from tests.orchestration.qemu_host import MIB, create, disk_path, ended, failure, state, until
 from tests.orchestration.replicas import content, next_round, write
 from tests.orchestration.sharing import cluster_of
 
@@ -28,11 +28,11 @@ def cluster(new_data_directory, tmp_path):
 
 async def snapshot(parts, name, vm="db"):
     request = TakeSnapshot(vm=vm, name=name, memory=False)
-    await ended(parts, await parts.machines.snapshot(request, "test"))
+    await ended(parts, await parts.vms.snapshot(request, "test"))
 
 
 def first_byte(parts):
-    return content(disk_path(parts, parts.inventory.machine("db").disks[0]))[0]
+    return content(disk_path(parts, parts.inventory.find_vm("db").disks[0]))[0]
 
 
 @pytest.mark.slow
@@ -41,12 +41,12 @@ async def test_records_follow_their_vms_and_outlive_the_node(cluster):
         db = await create(a.parts, "db", pool="team", start=False)
         secret = "#cloud-config\npassword: hunter2\n"
         web = await create(b.parts, "web", start=False, user_data=secret)
-        assert "hunter2" not in (await a.knows(web)).model_dump_json()
+        assert "hunter2" not in (await a.is_indexed(web)).model_dump_json()
         await ended(a.parts, await a.parts.migration.migrate(MigrateVm(vm="db", to="b"), "test"))
-        await a.knows(db, lambda record: record.node == "b" and record.generation)
+        await a.is_indexed(db, lambda record: record.node == "b" and record.generation)
         gone = await create(b.parts, "gone", pool="team", start=False)
-        await a.knows(gone)
-        await ended(b.parts, await b.parts.machines.delete(DeleteVm(vm="gone"), "test"))
+        await a.is_indexed(gone)
+        await ended(b.parts, await b.parts.vms.delete(DeleteVm(vm="gone"), "test"))
         await until(lambda: gone.id not in a.catalog.view(), "the deletion of its record")
         assert [path.name for path in (a.cluster.pool / "records").iterdir()] == [db.id]
         assert await a.stranded() == {}
@@ -55,7 +55,7 @@ async def test_records_follow_their_vms_and_outlive_the_node(cluster):
         await a.stop()
         a.has_quorum = False
         await a.boot()
-        await a.knows(db)
+        await a.is_indexed(db)
         listed = await a.stranded()
         assert "novacron vm recover db --on NODE --node-is-off" in listed["db"]["why"]
         assert "not shared" in listed["web"]["why"]
@@ -78,21 +78,21 @@ async def test_records_follow_their_vms_and_outlive_the_node(cluster):
         await collections.update(VMS, db.id, lambda record: record.model_copy(update=former))
         a.parts.inventory.cache(db.model_copy(update={"id": web.id, "pool": "local", "disks": ()}))
         assert await a.failover.stranded.find("db", "a") is None
-        assert await a.failover.stranded.identify("db@a") == db.id
+        assert await a.failover.stranded.resolve_id("db@a") == db.id
         await a.failover._hosted.adopt(db.id, Description(machine=db).encode(), "")
-        assert a.parts.inventory.machines[db.id].generation > 2**50
+        assert a.parts.inventory.vms[db.id].generation > 2**50
 
 
 async def test_a_recovered_vm_has_all_changes_and_one_writer(cluster):
     async with cluster("ab") as (a, b):
         db = await create(a.parts, "db", pool="team")
-        await b.knows(db, lambda record: record.spec["wanted"] == "running")
+        await b.is_indexed(db, lambda record: record.spec["wanted"] == "running")
         with pytest.raises(VmConflictError, match="that node is up"):
             await b.recover("db", node_is_off=True)
         a.has_quorum = False
         await snapshot(a.parts, "monday")
         request = AddDisk(vm="db", name="data", size_bytes=MIB)
-        await ended(a.parts, await a.parts.machines.add_disk(request, "test"))
+        await ended(a.parts, await a.parts.vms.add_disk(request, "test"))
         await write(a.parts, "write -P 7 0 64k")
         await a.catalog.save_in_pool(db.id)
 
@@ -103,7 +103,7 @@ async def test_a_recovered_vm_has_all_changes_and_one_writer(cluster):
             await b.recover("db", node_is_off=True)
         a.host.end()
         assert (await b.recover("db", node_is_off=True))["running"]
-        now = b.parts.inventory.machine("db")
+        now = b.parts.inventory.find_vm("db")
         assert [one.name for one in (*now.disks, *now.snapshots)] == ["root", "data", "monday"]
         assert first_byte(b.parts) == 7
         assert await locked_volume(b.parts.pools, now)
@@ -111,13 +111,13 @@ async def test_a_recovered_vm_has_all_changes_and_one_writer(cluster):
         # Without a quorum, and without anybody to ask.
         await b.stop()
         await a.boot()
-        await until(lambda: not a.parts.inventory.machines, "giving it up")
+        await until(lambda: not a.parts.inventory.vms, "giving it up")
         assert not a.parts.power.guests
         assert content(disk_path(a.parts, now.disks[0]))[0] == 7
         a.has_quorum = True
         await until(lambda: a.service.collections.synchronized.is_set())
         await until(lambda: not a.service.collections.view(TAKEOVERS), "its acknowledgement")
-        assert (await a.knows(db)).node == "b"
+        assert (await a.is_indexed(db)).node == "b"
 
 
 @pytest.mark.slow
@@ -134,29 +134,29 @@ async def test_a_restored_data_directory_neither_loses_nor_starts_nor_rewinds_a_
         later = await create(a.parts, "later", pool="team", start=False)
         await ended(a.parts, await a.parts.migration.migrate(MigrateVm(vm="moved", to="b"), "t"))
         await snapshot(b.parts, "tuesday", "moved")
-        await b.catalog.save_in_pool(b.parts.inventory.machine("moved").id)
-        await b.knows(later)
+        await b.catalog.save_in_pool(b.parts.inventory.find_vm("moved").id)
+        await b.is_indexed(later)
         await a.stop()
         await b.stop()
         shutil.copy(tmp_path / "backup", a.host.root / "vm/state.db")
 
         await a.boot()
         assert (await a.parts.pool_service.check("team", repair=True))["findings"] == []
-        moved = a.parts.inventory.machine("moved")
+        moved = a.parts.inventory.find_vm("moved")
         a.parts.fence.marked.add(moved.id)
         await until(a.catalog.is_synchronized)
         assert await a.failover._ownership.has_left(moved.id)
         assert not await a.failover._ownership.has_left(db.id)
         a.parts.fence.marked.clear()
-        task = await a.parts.machines.delete(DeleteVm(vm="moved"), "test")
+        task = await a.parts.vms.delete(DeleteVm(vm="moved"), "test")
         assert (await failure(a.parts, task))["what"] == "moved is no longer on this node"
-        await until(lambda: a.parts.inventory.machines[db.id].snapshots, "catching up")
+        await until(lambda: a.parts.inventory.vms[db.id].snapshots, "catching up")
         await b.boot()
-        await b.knows(later, lambda record: record.missing)
+        await b.is_indexed(later, lambda record: record.missing)
         assert (await b.recover("later"))["node"] == "b"
-        a.failover._ownership._wanted.set()
-        await until(lambda: not a.parts.machines.has("moved"), "giving it up")
-        assert disk_path(b.parts, b.parts.inventory.machine("moved").disks[0]).exists()
+        a.failover._ownership._wakeup.set()
+        await until(lambda: not a.parts.vms.has("moved"), "giving it up")
+        assert disk_path(b.parts, b.parts.inventory.find_vm("moved").disks[0]).exists()
 
 
 @pytest.mark.slow
@@ -164,10 +164,10 @@ async def test_a_vm_whose_host_died_during_a_task_fails_over_once_its_node_is_re
     async with cluster("ab", failover=True) as (a, b):
         db = await create(a.parts, "db", pool="team", on_node_loss="restart", start=False)
         await until(lambda: not a.parts.fence.exposed(db), "sharing it")
-        await b.knows(db)
+        await b.is_indexed(db)
         hosted = a.failover._hosted
-        hosted.busy = lambda id: True
-        await a.parts.fence.engine.let_go(db.id, "db")
+        hosted.is_busy = lambda id: True
+        await a.parts.fence.engine.release_vm(db.id, "db")
         await a.stop()
         # What a snapshot and a resize leave when not even the pool's record was saved.
         overlay = f"machines/{db.id}/root_new.qcow2"
@@ -177,15 +177,15 @@ async def test_a_vm_whose_host_died_during_a_task_fails_over_once_its_node_is_re
         second = f"machines/{db.id}/root_other.qcow2"
         await driver_for(b.parts.pools, "team").create_overlay(second, db.disks[0].file)
         with pytest.raises(VmUnavailableError, match="cannot tell which volume"):
-            await settle(b.parts.pools, db)
+            await sync_with_volumes(b.parts.pools, db)
         (a.cluster.pool / second).unlink()
-        await until(b.parts.fence.engine.holds)
+        await until(b.parts.fence.engine.has_lease)
         assert "during a task" in (await b.stranded())["db"]["why"]
 
         a.cluster.removed["a"] = None
         assert [vm["fate"] for vm in b.failover.recovery.node_removed("a")] == ["restarts"]
-        await until(lambda: b.parts.machines.has("db") and not state(b.parts, "db")["exposed"])
-        assert b.parts.inventory.machine("db").disks[0].size_bytes == 2 * MIB
+        await until(lambda: b.parts.vms.has("db") and not state(b.parts, "db")["exposed"])
+        assert b.parts.inventory.find_vm("db").disks[0].size_bytes == 2 * MIB
         assert first_byte(b.parts) == 9
 
 
@@ -198,15 +198,15 @@ async def test_a_stopped_vm_waits_for_its_node_and_is_recovered_from_its_replica
         db = await create(a.parts, "db", start=False, **settings)
         await snapshot(a.parts, "monday")
         await next_round(a.parts)
-        await b.knows(db, lambda record: record.holder and record.spec["snapshots"])
-        described = {db.id: a.failover._hosted.description(db.id)}
+        await b.is_indexed(db, lambda record: record.holder and record.spec["snapshots"])
+        described = {db.id: a.failover._hosted.encode_spec(db.id)}
         await a.stop()
-        assert await b.failover._hosted.ranks(described, ["a"]) == {db.id: STOPPED_REPLICA}
+        assert await b.failover._hosted.rank_vms(described, ["a"]) == {db.id: STOPPED_REPLICA}
 
         record = b.catalog.view()[db.id]
         moved_on = record.model_copy(update={"holder": "c", "changed_at": time.time()})
         with pytest.raises(VmUnavailableError, match="no current replica"):
-            await b.failover.recovery._from_replica(db.id, moved_on)
+            await b.failover.recovery._spec_from_replica(db.id, moved_on)
 
         result = await b.recover("db", node_is_off=True)
         assert result["copied_at"]
@@ -217,23 +217,23 @@ async def test_a_stopped_vm_waits_for_its_node_and_is_recovered_from_its_replica
         with pytest.raises(VmConflictError, match="recovered on b from its replica"):
             await a.parts.fence.confirm_owner(db.id, starting=True)
         a.has_quorum = True
-        await until(lambda: not a.parts.inventory.machines, "giving it up")
+        await until(lambda: not a.parts.inventory.vms, "giving it up")
         assert a.parts.trash_store.entries()
-        assert (await a.knows(db)).node == "b"
+        assert (await a.is_indexed(db)).node == "b"
 
 
 @pytest.mark.slow
 async def test_the_forecast_counts_capacity_rules_pools_and_the_quorum(cluster):
     async with cluster("abc", failover=True, c={"shared_pools": ()}) as (a, b, c):
-        b.parts.admission.memory_limit = 100 * MIB
+        b.parts.admission.memory_limit_bytes = 100 * MIB
         for name in ("db", "web"):
             vm = await create(a.parts, name, pool="team", on_node_loss="restart")
             await until(lambda vm=vm: not a.parts.fence.exposed(vm), "sharing it")
-            await b.knows(vm)
-            await c.knows(vm)
+            await b.is_indexed(vm)
+            await c.is_indexed(vm)
 
         async def without_a(voters):
-            loss = (await c.failover.forecast.losses(voters))[0]
+            loss = (await c.failover.forecast.simulate_losses(voters))[0]
             return sorted((vm["restarts_on"] or "", vm["why"]) for vm in loss["vms"])
 
         (nowhere, why), fits = await without_a({"a": True, "b": True, "c": True})
@@ -253,14 +253,14 @@ async def test_a_migration_that_is_settled_late_does_not_undo_a_recovery(cluster
         db = await create(a.parts, "db", pool="team", start=False)
         move = Move(id="move", node="b", node_name="b", state="leaving")
         await a.parts.inventory.update(db.id, move=move)
-        await b.knows(db, lambda record: record.destination)
+        await b.is_indexed(db, lambda record: record.destination)
         await a.stop()
         await b.recover("db", node_is_off=True)
 
         a.has_quorum = False
         await a.boot()
-        await a.parts.migration._take_back(Settle(id=db.id, stopped=False), overrule=cancelled)
-        assert await a.failover._ownership.successor(db.id) == "b"
+        await a.parts.migration._reclaim_vm(Settle(id=db.id, stopped=False), overrule=cancelled)
+        assert await a.failover._ownership.new_owner_name(db.id) == "b"
 
 
 @pytest.mark.parametrize(
@@ -284,13 +284,13 @@ async def test_a_cancelled_settlement_overrules_only_the_destinations_own_arriva
         )
         body = record.model_dump_json().encode()
         await driver_for(parts.pools, "team").write_record(db.id, node, body)
-        await parts.migration._take_back(Settle(id=db.id, stopped=False), overrule=True)
-        assert (parts.inventory.machine("db").generation > 9) == overruled
+        await parts.migration._reclaim_vm(Settle(id=db.id, stopped=False), overrule=True)
+        assert (parts.inventory.find_vm("db").generation > 9) == overruled
 
 
 async def test_image_locks_return_once_the_old_qemu_has_released_them(host):
     async with host.running() as parts:
         db = await create(parts, "db", start=False)
         await parts.inventory.update(db.id, taken=Taken(node="a", node_name="a", at=1.0))
-        await ended(parts, await parts.machines.start(OfVm(vm="db"), "test"))
+        await ended(parts, await parts.vms.start(OfVm(vm="db"), "test"))
         assert await locked_volume(parts.pools, db)

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from novacron.orchestration.doctor.etcd import check_etcd, judge_quorum
+from novacron.orchestration.doctor.etcd import check_etcd, check_quorum
 from tests.prerequisites import unavailable
 
 
@@ -57,9 +57,9 @@ def cluster(leader, **states):
     ],
 )
 def test_quorum(view, status, code):
-    found = judge_quorum(view, "a", Path("etcd.log"))
+    found = check_quorum(view, "a", Path("etcd.log"))
     assert (found.status, found.code) == (status, code)
 
 
 def test_one_endpoint_of_an_external_etcd_is_enough():
-    assert judge_quorum(cluster("b", b="serves"), "a", None).status == "ok"
+    assert check_quorum(cluster("b", b="serves"), "a", None).status == "ok"

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from novacron._native import clock
-from novacron.environment.machine import Machine as Host
+from novacron.environment.host_files import HostFiles as Host
 from novacron.errors import NativeError
 from novacron.orchestration.doctor import host as checks
 

@@ -8,7 +8,7 @@ import trio
 
 from novacron.config.vm import VmSettings
 from novacron.orchestration.doctor import launcher as checks
-from novacron.orchestration.doctor.launcher import Probed
+from novacron.orchestration.doctor.launcher import ProbeResult
 from novacron.vm.qemu.launcher import Launcher
 
 
@@ -55,7 +55,9 @@ async def test_landlock_is_found_where_the_kernel_has_it(launcher):
 
 async def test_a_host_with_limits_and_without_landlock(launcher, monkeypatch):
     async def unconfined(launcher, *argv):
-        return Probed((await trio.run_process(argv, capture_stdout=True)).stdout.decode(), True)
+        return ProbeResult(
+            (await trio.run_process(argv, capture_stdout=True)).stdout.decode(), True
+        )
 
     monkeypatch.setattr(checks, "probe", unconfined)
     assert (await checks.check_landlock(launcher)).code == "landlock.off"

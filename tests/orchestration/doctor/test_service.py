@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from novacron.api.operations.answers import DoctorReport
+from novacron.api.operations.responses import DoctorReport
 from novacron.config.vm import VmSettings
 from novacron.orchestration.doctor import versions
 from novacron.orchestration.doctor.service import Doctor

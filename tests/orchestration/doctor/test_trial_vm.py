@@ -10,7 +10,7 @@ from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.launcher import Launcher
 from novacron.vm.storage.pools import Pools
-from tests.orchestration.hosts import until
+from tests.orchestration.qemu_host import until
 
 
 def trial(data, **settings):
@@ -25,7 +25,7 @@ async def traces(vm, data, launcher):
     return [
         *(data.root / "vm").glob("run/*"),
         *(data.root / "vm").glob("pool/*/*"),
-        *(one for one in await processes.running() if one.machine == vm.id),
+        *(one for one in await processes.list_running() if one.vm_id == vm.id),
         *await launcher.children(),
     ]
 

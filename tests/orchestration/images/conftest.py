@@ -11,12 +11,12 @@ import trio
 from novacron.api.forwarded import ForwardedCalls
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
-from novacron.cluster.state.errors import StateAwayError
+from novacron.cluster.state.errors import StateUnavailableError
 from novacron.orchestration.images.records import POOLS
 from novacron.orchestration.requests import CreateVm, ListImages
 from novacron.security import Principal, Role
 from tests.cluster.collections.test_service import node, state_in
-from tests.orchestration.hosts import MIB, Host, ended, until
+from tests.orchestration.qemu_host import MIB, Host, ended, until
 from tests.orchestration.twins import Switchboard
 
 ANN = Principal("token", "ann", Role.OPERATOR)
@@ -77,7 +77,7 @@ class Site:
         """Without a quorum it fails at once, so that no test waits for a time-out."""
         if not self.engines[name]:
             await trio.lowlevel.checkpoint()
-            raise StateAwayError("no quorum")
+            raise StateUnavailableError("no quorum")
         return await read(*arguments, **options)
 
     async def stop_all(self):
@@ -88,8 +88,8 @@ class Site:
 @pytest.fixture
 def open_site(tmp_path, new_data_directory, monkeypatch):
     # Some tests create a VM while a peer's answer is awaited, which a busy machine makes slow.
-    monkeypatch.setattr("novacron.orchestration.hosts.forwarder.PATIENCE", 120.0)
-    monkeypatch.setattr("novacron.orchestration.images.deletion.ANSWER_TIMEOUT_SECONDS", 120.0)
+    monkeypatch.setattr("novacron.orchestration.hosts.forwarder.QUERY_TIMEOUT_SECONDS", 120.0)
+    monkeypatch.setattr("novacron.orchestration.images.deletion.RESPONSE_TIMEOUT_SECONDS", 120.0)
 
     @contextlib.asynccontextmanager
     async def opened():
@@ -120,7 +120,7 @@ async def created(parts, name, **more):
     wanted = CreateVm(name=name, memory_bytes=64 * MIB, disk_bytes=MIB, start=False, **more)
     task = (await parts.swarm.scheduler.create(wanted, "ann", ANN, here=True))["task"]
     await ended(parts, SimpleNamespace(id=task["id"]))
-    return parts.inventory.machine(name)
+    return parts.inventory.find_vm(name)
 
 
 async def listed(parts):

@@ -5,13 +5,12 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from novacron.api.operations.answers import ClusterImage
-from novacron.cluster.state.errors import StateAwayError
+from novacron.api.operations.responses import ClusterImage
+from novacron.cluster.state.errors import StateUnavailableError
 from novacron.orchestration.catalog.records import VMS, VmRecord
 from novacron.orchestration.images.records import IMAGE_NAMES, IMAGE_USES, IMAGES
 from novacron.orchestration.requests import DeleteVm
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError, VmUnavailableError
-from tests.orchestration.hosts import ended, until
 from tests.orchestration.images.conftest import (
     ANN,
     created,
@@ -21,10 +20,11 @@ from tests.orchestration.images.conftest import (
     listed,
     start_import,
 )
+from tests.orchestration.qemu_host import ended, until
 
 
 async def delete_vm(parts, name):
-    await ended(parts, await parts.machines.delete(DeleteVm(vm=name), "test"))
+    await ended(parts, await parts.vms.delete(DeleteVm(vm=name), "test"))
 
 
 def states(parts):
@@ -46,7 +46,7 @@ async def test_a_shared_image_is_used_in_place_and_outlives_its_importer(open_si
         assert iso["id"] in {disk.image for disk in box.disks}
         assert await imported(b, "setup", kind="iso", pool="team") == iso
         with pytest.raises(VmConflictError, match=r"image setup is in use by box \(b\)"):
-            await a.swarm.cluster_images.deletion.delete_here("setup", ANN)
+            await a.swarm.cluster_images.deletion.delete_local("setup", ANN)
         await site.stop("a")
         del site.board.nodes["a"]
         c = await site.start("c")
@@ -97,7 +97,7 @@ async def test_a_vm_created_without_a_quorum_cancels_the_deletion_of_its_image(o
         await site.stop("a")
         b = await site.start("b", quorum=False)
         await created(b, "box", iso="setup", pool="team")
-        with pytest.raises(StateAwayError, match="needs a quorum"):
+        with pytest.raises(StateUnavailableError, match="needs a quorum"):
             await deleted(b, "setup")
         await site.stop("b")
         a, b = await site.start("a"), await site.start("b")
@@ -145,7 +145,9 @@ async def test_a_name_means_one_content_also_when_two_nodes_take_it_at_once(open
         ends = {}
 
         async def attempt(parts, content):
-            ends[content] = await parts.tasks.ended((await start_import(parts, "Base", content)).id)
+            ends[content] = await parts.tasks.wait_ended(
+                (await start_import(parts, "Base", content)).id
+            )
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(attempt, a, b"1")
@@ -162,17 +164,17 @@ async def test_a_name_means_one_content_also_when_two_nodes_take_it_at_once(open
 async def test_an_import_that_ends_after_the_nodes_were_asked_keeps_its_name(open_site):
     async with open_site() as site:
         a, b = await site.start("a"), await site.start("b")
-        ask_hosts = b.image_catalog.ask_hosts
+        ask_hosts = b.image_catalog.query_hosts
 
         async def overtaken():
-            b.image_catalog.ask_hosts = ask_hosts
+            b.image_catalog.query_hosts = ask_hosts
             before = await ask_hosts()
             await imported(a, "base")
             await until(lambda: states(b) == ["ready"])
             return before
 
-        b.image_catalog.ask_hosts = overtaken
-        task = await b.tasks.ended((await start_import(b, "base", b"2")).id)
+        b.image_catalog.query_hosts = overtaken
+        task = await b.tasks.wait_ended((await start_import(b, "base", b"2")).id)
         assert task.error["why"] == "it has another content, on a"
 
 
@@ -198,7 +200,7 @@ async def test_the_names_and_uses_of_an_older_node_count(open_site):
     async with open_site() as site:
         a, old = await site.start("a"), await site.start("old", older=True)
         await imported(old, "base")
-        taken = await a.tasks.ended((await start_import(a, "base", b"2")).id)
+        taken = await a.tasks.wait_ended((await start_import(a, "base", b"2")).id)
         assert taken.error["why"] == "it has another content, on old"
         await created(old, "web", image="base")
         await created(a, "db", image="base")
@@ -211,7 +213,7 @@ async def test_the_names_and_uses_of_an_older_node_count(open_site):
         # As after a fail-over: the VM is there, the record of its ISO is not.
         await imported(a, "setup", kind="iso", pool="team")
         await old.inventory.save(await created(a, "box", iso="setup", pool="team"))
-        await a.inventory.drop(a.inventory.machine("box").id)
+        await a.inventory.drop(a.inventory.find_vm("box").id)
         with pytest.raises(VmConflictError, match=r"in use by box \(old\)"):
             await deleted(a, "setup")
         await site.stop("old")
@@ -260,7 +262,7 @@ async def test_a_vm_of_a_dead_node_keeps_its_image_also_without_a_published_use(
         await deleted(a, "setup")
         await collections.update(VMS, box.id, lambda old: record)
         del site.board.nodes["b"]
-        a.image_catalog.outdate_all()
+        a.image_catalog.mark_all_outdated()
         await until(lambda: states(a) != ["deleting"])
         assert (states(a), len(files(a, "team"))) == (["ready"], 1)
 
@@ -274,7 +276,9 @@ async def test_an_import_is_not_answered_with_an_image_that_is_being_deleted(ope
         await deleted(a, "setup")
         b = await site.start("b", quorum=False)
         task = await start_import(b, "setup", kind="iso", pool="team")
-        assert (await b.tasks.ended(task.id)).error["what"] == "there is an image setup already"
+        assert (await b.tasks.wait_ended(task.id)).error[
+            "what"
+        ] == "there is an image setup already"
 
 
 async def test_a_shared_image_is_not_deleted_before_the_state_runs(open_site, monkeypatch):
@@ -285,8 +289,8 @@ async def test_a_shared_image_is_not_deleted_before_the_state_runs(open_site, mo
         state = SimpleNamespace(wait_started=trio.sleep_forever, is_standalone=False)
         with trio.move_on_after(0):
             await a.image_catalog.connect(state)
-        with pytest.raises(StateAwayError, match="needs a quorum"):
-            await a.swarm.cluster_images.deletion.delete_here("setup", ANN)
+        with pytest.raises(StateUnavailableError, match="needs a quorum"):
+            await a.swarm.cluster_images.deletion.delete_local("setup", ANN)
         assert len(files(a, "team")) == 1
 
 
@@ -308,9 +312,9 @@ async def test_an_archive_is_not_imported_without_the_image_that_it_reuses(open_
 
         monkeypatch.setattr("novacron.vm.archive.unpack", unpack)
         monkeypatch.setattr(a.admission.names.cluster, "reserve", reserve)
-        task = await a.tasks.ended((await a.imports.receive("", 0, "test", chunks())).id)
+        task = await a.tasks.wait_ended((await a.imports.receive("", 0, "test", chunks())).id)
         assert "was deleted meanwhile" in task.error["why"]
-        assert not a.inventory.machines
+        assert not a.inventory.vms
 
 
 async def test_local_images_need_no_quorum_and_are_published_later(open_site):

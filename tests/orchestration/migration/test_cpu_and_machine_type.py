@@ -4,9 +4,9 @@ import pytest
 
 from novacron.orchestration.requests import CreateVm, MigrateVm, OfVm, StopVm
 from novacron.vm.errors import VmUnavailableError
-from tests.orchestration.hosts import MIB, create, ended, failure, until
-from tests.orchestration.migration.test_moves import move, runs
-from tests.orchestration.test_scheduler import ANN
+from tests.orchestration.migration.test_migrations import move, runs
+from tests.orchestration.qemu_host import MIB, create, ended, failure, until
+from tests.orchestration.scheduler.test_scheduler import ANN
 from tests.vm.qemu.stand_ins import REAL, newest_types, older_qemu, stand_in
 
 
@@ -17,11 +17,11 @@ def with_cpu(host, flag, probe=""):
 
 async def test_a_new_vm_gets_a_type_with_which_it_migrates_live(hosts):
     async with hosts[0].running() as a, hosts[1].running(qemu=older_qemu(hosts[1].root)) as b:
-        await b.hypervisor.facts()
+        await b.hypervisor.capabilities()
         wanted = CreateVm(name="web", memory_bytes=64 * MIB, disk_bytes=MIB)
         task = (await a.swarm.scheduler.create(wanted, "ann", ANN, here=True))["task"]
-        await a.tasks.ended(task["id"])
-        assert a.inventory.machine("web").machine_type == newest_types()[1]
+        await a.tasks.wait_ended(task["id"])
+        assert a.inventory.find_vm("web").machine_type == newest_types()[1]
         await move(a, "b")
         assert await runs(b)
 
@@ -32,11 +32,11 @@ async def test_a_newer_type_is_refused_live_and_changes_offline(hosts):
         await create(a, "web")
         with pytest.raises(VmUnavailableError, match=new):
             await move(a, "b")
-        await ended(a, await a.machines.stop(StopVm(vm="web", force=True), "test"))
+        await ended(a, await a.vms.stop(StopVm(vm="web", force=True), "test"))
         await move(a, "b", offline=True)
         await until(lambda: not b.tasks.list("active"), "the arrival")
-        await ended(b, await b.machines.start(OfVm(vm="web"), "test"))
-        assert b.inventory.machine("web").machine_type == old
+        await ended(b, await b.vms.start(OfVm(vm="web"), "test"))
+        assert b.inventory.find_vm("web").machine_type == old
         assert await runs(b)
 
 
@@ -77,7 +77,7 @@ async def test_the_offer_of_an_earlier_release_is_checked_by_its_filtered_featur
             del body["cpu"]
             return await serve(node, body | changes)
 
-        hosts[1].peers.answer("vm.offer", earlier)
+        hosts[1].peers.register_handler("vm.offer", earlier)
         await create(a, "web", cpu_model="Skylake-Client")
         # Emulation lacks some of what this model has. As if it ran on a host that has it all:
         changes["lacking"] = []

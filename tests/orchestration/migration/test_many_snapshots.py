@@ -11,9 +11,9 @@ from novacron.orchestration.requests import (
     StopVm,
     TakeSnapshot,
 )
-from novacron.orchestration.vms import layers
+from novacron.orchestration.vms import overlays
 from novacron.vm.errors import VmConflictError
-from tests.orchestration.hosts import (
+from tests.orchestration.qemu_host import (
     MIB,
     create,
     disk_path,
@@ -24,7 +24,7 @@ from tests.orchestration.hosts import (
 )
 from tests.orchestration.replicas import next_round
 from tests.orchestration.replicas import write as write_as_guest
-from tests.orchestration.test_replication import disks, replica
+from tests.orchestration.replication.test_replication import disks, replica
 from tests.sampling import soak_only
 from tests.vm.disk_files import content, write
 
@@ -32,12 +32,12 @@ BLOCK = 65536
 
 
 def first_bytes(parts, name, count):
-    disk = content(disk_path(parts, parts.inventory.machine(name).disks[0]), 0, count * BLOCK)
+    disk = content(disk_path(parts, parts.inventory.find_vm(name).disks[0]), 0, count * BLOCK)
     return list(disk[::BLOCK])
 
 
 async def write_block(parts, number):
-    vm = parts.inventory.machine("web")
+    vm = parts.inventory.find_vm("web")
     if (guest := parts.power.guests.get(vm.id)) is None:
         write(disk_path(parts, vm.disks[0]), number * BLOCK, BLOCK, number + 1)
         return
@@ -50,7 +50,7 @@ async def write_block(parts, number):
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("running", [True, False], ids=["running", "stopped"])
 async def test_a_vm_with_the_most_snapshots_can_do_everything(hosts, running):
-    count = layers.MAX_SNAPSHOTS
+    count = overlays.MAX_SNAPSHOTS
     began = trio.current_time()
 
     def done(what):
@@ -64,16 +64,16 @@ async def test_a_vm_with_the_most_snapshots_can_do_everything(hosts, running):
         done("snapshots")
         written = list(range(1, count + 1))
         with pytest.raises(VmConflictError):
-            await a.machines.snapshot(TakeSnapshot(vm="web", name="more"), "test")
-        await ended(a, await a.machines.clone(CloneVm(vm="web", name="copy"), "test"))
+            await a.vms.snapshot(TakeSnapshot(vm="web", name="more"), "test")
+        await ended(a, await a.vms.clone(CloneVm(vm="web", name="copy"), "test"))
         assert first_bytes(a, "copy", count) == written
         done("clone")
-        assert sum([len(chunk) async for chunk in a.machines.send("web", "test")])
+        assert sum([len(chunk) async for chunk in a.vms.send("web", "test")])
         await until(lambda: not a.tasks.list("active"), "the end of all tasks")
         done("export")
         for name in ("day-0", f"day-{count // 2}", f"day-{count - 1}"):
             deletion = DeleteSnapshot(vm="web", snapshot=name)
-            await ended(a, await a.machines.delete_snapshot(deletion, "test"))
+            await ended(a, await a.vms.delete_snapshot(deletion, "test"))
         done("three deletions")
         await ended(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
         assert first_bytes(b, "web", count) == written
@@ -88,15 +88,15 @@ async def test_a_vm_with_the_most_snapshots_can_do_everything(hosts, running):
 async def test_a_vm_with_the_most_snapshots_is_replicated(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "db", disk_bytes=4 * MIB)
-        for number in range(layers.MAX_SNAPSHOTS):
+        for number in range(overlays.MAX_SNAPSHOTS):
             snapshot = TakeSnapshot(vm="db", name=f"day-{number}", memory=False)
-            await ended(a, await a.machines.snapshot(snapshot, "test"))
-        await a.machines.edit(EditVm(vm="db", replicate_seconds=3600))
+            await ended(a, await a.vms.snapshot(snapshot, "test"))
+        await a.vms.edit(EditVm(vm="db", replicate_seconds=3600))
         for byte in range(1, 5):
             if byte < 4:
                 await write_as_guest(a, f"write -P {byte} 0 4k")
             else:
-                await ended(a, await a.machines.stop(StopVm(vm="db", force=True), "test"))
+                await ended(a, await a.vms.stop(StopVm(vm="db", force=True), "test"))
             began = trio.current_time()
             await next_round(a)
             print(f"{trio.current_time() - began:6.1f} s  round {byte}")

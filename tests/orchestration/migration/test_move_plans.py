@@ -2,11 +2,17 @@
 
 import pytest
 
-from novacron.dwcp.pba.outlook import Band
-from novacron.orchestration.migration.forecast import BEGIN, SWITCH, Load, duration, forecast
+from novacron.dwcp.pba.forecasts import Band
+from novacron.orchestration.migration.forecast import (
+    SETUP_SECONDS,
+    SWITCHOVER_SECONDS,
+    Load,
+    estimate_duration,
+    forecast,
+)
 from novacron.orchestration.requests import MigrateVm
 from novacron.vm.errors import VmConflictError
-from tests.orchestration.hosts import MIB, boot_with_disk, create, ended, shell, state
+from tests.orchestration.qemu_host import MIB, boot_with_disk, create, ended, shell, state
 
 
 def wrong(plan):
@@ -42,7 +48,7 @@ async def test_a_busy_guest_is_measured(hosts):
 async def test_everything_that_does_not_fit_is_named_at_once(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web")
-        b.admission.memory_limit = 32 * MIB
+        b.admission.memory_limit_bytes = 32 * MIB
         await b.admission.cordon("new disks")
         plan = await a.migration.dry_run(MigrateVm(vm="web", to="b"))
         assert not plan["fits"]
@@ -55,7 +61,7 @@ async def test_one_that_is_not_to_run_there_needs_no_memory_there(hosts):
     async with hosts[0].running() as a, hosts[1].running() as b:
         await create(a, "web", start=False)
         await create(a, "db")
-        b.admission.memory_limit = a.admission.memory_limit = 64 * MIB
+        b.admission.memory_limit_bytes = a.admission.memory_limit_bytes = 64 * MIB
         await create(b, "own")
         plan = await a.migration.dry_run(MigrateVm(vm="db", to="b", offline=True))
         assert wrong(plan).keys() == {"memory"}
@@ -64,7 +70,7 @@ async def test_one_that_is_not_to_run_there_needs_no_memory_there(hosts):
             await a.migration.migrate(MigrateVm(vm="web", to="b", deadline_seconds=0.1), "test")
         task = await a.migration.migrate(MigrateVm(vm="web", to="b", deadline_seconds=3600), "test")
         await ended(a, task)
-        promise = (await a.tasks.ended(task.id)).result["promise"]
+        promise = (await a.tasks.wait_ended(task.id)).result["promise"]
         assert promise["promised"]
         assert 0 < promise["early_seconds"] < 3600
         assert state(b, "web")["state"] == "stopped"
@@ -74,20 +80,20 @@ async def test_one_that_is_not_to_run_there_needs_no_memory_there(hosts):
     ("memory", "written", "seconds", "downtime"),
     [
         (0, 0, 1, 0),
-        (1000, 0, 11, SWITCH),
-        (1000, 50, 21, 0.1 + SWITCH),
-        (1000, 100, None, 0.4 + SWITCH),
+        (1000, 0, 11, SWITCHOVER_SECONDS),
+        (1000, 50, 21, 0.1 + SWITCHOVER_SECONDS),
+        (1000, 100, None, 0.4 + SWITCHOVER_SECONDS),
     ],
 )
 def test_what_is_written_meanwhile_is_sent_again(memory, written, seconds, downtime):
     found = forecast(memory, 0, 100, written, 0.4)
-    assert found.seconds == (None if seconds is None else seconds - 1 + BEGIN)
+    assert found.seconds == (None if seconds is None else seconds - 1 + SETUP_SECONDS)
     assert found.downtime_seconds == pytest.approx(downtime)
 
 
 def test_a_range_follows_the_link_the_packed_memory_and_the_limit():
     load, link = Load(files=1000, memory=4000, packed=1000), Band(50, 100, 200)
-    low, likely, high = duration(load, link)
+    low, likely, high = estimate_duration(load, link)
     assert low < 10 < 20 < likely < 22 < 40 < high
-    assert duration(load, link, limit=10)[1] == pytest.approx(likely + 90)
-    assert duration(load, link, written=300)[2] is None
+    assert estimate_duration(load, link, limit=10)[1] == pytest.approx(likely + 90)
+    assert estimate_duration(load, link, written=300)[2] is None

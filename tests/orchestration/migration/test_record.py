@@ -12,8 +12,8 @@ from novacron import observe
 from novacron.orchestration.requests import MigrateVm, OfVm, ReadLog, StopVm, TakeSnapshot
 from novacron.vm.qemu.guest_agent import GuestAgent
 from novacron.vm.spec import Taken
-from tests.orchestration.hosts import create, ended, failure, state, until
-from tests.orchestration.migration.test_moves import move, nothing_is_left, runs
+from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
+from tests.orchestration.qemu_host import create, ended, failure, state, until
 from tests.orchestration.replicas import write
 
 MAY_DIFFER = (
@@ -44,7 +44,7 @@ def patience(monkeypatch):
     for deadline in (
         "migration.history.HISTORY_SECONDS",
         "migration.history.CONSOLE_SECONDS",
-        "metrics.usage.BEAT_DEADLINE",
+        "metrics.usage.HEARTBEAT_TIMEOUT_SECONDS",
     ):
         monkeypatch.setattr(f"novacron.orchestration.{deadline}", 120.0)
 
@@ -64,18 +64,18 @@ async def metrics(parts):
     for family in families:
         family.values.clear()
     await parts.usage.sample_vms()
-    parts.troubles._update()
+    parts.faults._update()
     return {one.name: value for one in families for value in one.values.values()}
 
 
 async def record(parts):
-    await parts.hypervisor.facts()  # A node does this when it starts.
+    await parts.hypervisor.capabilities()  # A node does this when it starts.
     sections = {
         "metrics": await metrics(parts),
-        "show": await parts.machines.view("db"),
+        "show": await parts.vms.view("db"),
         "list": state(parts, "db"),
-        "log": await parts.machines.log(ReadLog(vm="db")),
-        "stored": parts.inventory.machine("db").model_dump(),
+        "log": await parts.vms.log(ReadLog(vm="db")),
+        "stored": parts.inventory.find_vm("db").model_dump(),
     }
     return {
         key: leaf for name, one in sections.items() for key, leaf in flattened(one, name).items()
@@ -112,7 +112,7 @@ async def write_counted(parts, size):
 
 
 async def console(parts):
-    return (await parts.machines.log(ReadLog(vm="db")))["text"]
+    return (await parts.vms.log(ReadLog(vm="db")))["text"]
 
 
 async def migrate(parts, to):
@@ -128,11 +128,11 @@ async def with_a_past(parts, **more):
     await until(lambda: parts.power.guests.get(vm.id, first) is not first, "its restart")
     await until(lambda: state(parts, "db")["state"] == "running", "its restart")
     snapshot = TakeSnapshot(vm="db", name="one", memory=False)
-    await ended(parts, await parts.machines.snapshot(snapshot, "test"))
+    await ended(parts, await parts.vms.snapshot(snapshot, "test"))
     await write_counted(parts, "64k")
     await show_on_console(parts, "login:")
     # Paused, its firmware reads no more.
-    await parts.machines.pause(OfVm(vm="db"))
+    await parts.vms.pause(OfVm(vm="db"))
     parts.usage._history.add(vm.id, "sent_bps", 7, vm.created_at - 1800)
     return vm
 
@@ -168,7 +168,7 @@ async def test_the_whole_record_moves_there_and_back_and_outlasts_a_restart(host
             assert not differences(before, await record(a))
             assert old_samples(b, vm) == old_samples(a, vm) == [7]
 
-            await ended(a, await a.machines.stop(StopVm(vm="db", force=True), "test"))
+            await ended(a, await a.vms.stop(StopVm(vm="db", force=True), "test"))
             stopped = await record(a)
             await migrate(a, "b")
             await until(lambda: not b.tasks.list("active"), "the end of its arrival")
@@ -240,7 +240,7 @@ async def test_a_history_that_cannot_be_carried_fails_no_migration(hosts, caplog
         for method in ("vm.history", "vm.console_log"):
             del hosts[1].peers.methods[method]
             if destination == "failing":
-                hosts[1].peers.answer(method, fail)
+                hosts[1].peers.register_handler(method, fail)
         await move(a, "b")
         assert await runs(b)
         assert nothing_is_left(a)

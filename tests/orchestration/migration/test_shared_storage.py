@@ -11,8 +11,8 @@ from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.spec import Vm
 from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import driver_for
-from tests.orchestration.hosts import MIB, create, ended, failure, until
-from tests.orchestration.migration.test_moves import move, nothing_is_left, runs
+from tests.orchestration.migration.test_migrations import move, nothing_is_left, runs
+from tests.orchestration.qemu_host import MIB, create, ended, failure, until
 
 
 def mount(host, name, directory, *, declared):
@@ -30,7 +30,9 @@ def without_probes(host):
     """Like earlier releases, it goes by the names in vm.shared_pools."""
     del host.peers.methods["pool.probe"]
     serve = host.peers.methods["vm.offer"]
-    host.peers.answer("vm.offer", lambda node, body: serve(node, body | {"same_storage": None}))
+    host.peers.register_handler(
+        "vm.offer", lambda node, body: serve(node, body | {"same_storage": None})
+    )
 
 
 @pytest.mark.parametrize(("name", "declared"), [("team", True), ("nfs", False)])
@@ -42,7 +44,7 @@ async def test_files_stay_in_a_pool_that_is_not_declared_on_both(hosts, tmp_path
         before = inodes(tmp_path)
         await move(a, "b")
         assert inodes(tmp_path) == before
-        assert b.inventory.machine("web").disks[0].pool == name
+        assert b.inventory.find_vm("web").disks[0].pool == name
         assert await runs(b)
 
 
@@ -52,7 +54,7 @@ async def test_a_node_does_not_adopt_the_trash_of_another(hosts, tmp_path, same_
     mount(hosts[1], "team", tmp_path / ("a" if same_storage else "b"), declared=False)
     async with hosts[0].running() as a, hosts[1].running() as b:
         vm = await create(a, "web", pool="team", start=False)
-        await a.trash_store.keep_vm(vm, "rollback")
+        await a.trash_store.add_vm(vm, "rollback")
         if not same_storage:
             shutil.copytree(tmp_path / "a/trash", tmp_path / "b/trash", dirs_exist_ok=True)
         await b.trash_store.adopt_unrecorded(b.pool_service.may_be_shared)
@@ -78,20 +80,18 @@ async def test_a_disk_that_is_removed_during_the_check_does_not_refuse_the_migra
         mount(host, "team", tmp_path, declared=True)
     async with hosts[0].running() as a, hosts[1].running() as b:
         vm = await create(a, "web", pool="team", start=False)
-        await ended(
-            a, await a.machines.add_disk(AddDisk(vm="web", name="data", size_bytes=MIB), "test")
-        )
+        await ended(a, await a.vms.add_disk(AddDisk(vm="web", name="data", size_bytes=MIB), "test"))
         serve = hosts[1].peers.methods["vm.offer"]
 
         async def remove_first(node, body):
-            hosts[1].peers.answer("vm.offer", serve)
-            await ended(a, await a.machines.remove_disk(RemoveDisk(vm="web", disk="data"), "test"))
+            hosts[1].peers.register_handler("vm.offer", serve)
+            await ended(a, await a.vms.remove_disk(RemoveDisk(vm="web", disk="data"), "test"))
             await until(lambda: not a.tasks.busy(vm.id))
             return await serve(node, body)
 
-        hosts[1].peers.answer("vm.offer", remove_first)
+        hosts[1].peers.register_handler("vm.offer", remove_first)
         await move(a, "b")
-        assert [disk.name for disk in b.inventory.machine("web").disks] == ["root"]
+        assert [disk.name for disk in b.inventory.find_vm("web").disks] == ["root"]
 
 
 async def test_an_earlier_release_gets_no_vm_in_a_pool_that_it_mounts_undeclared(
@@ -127,7 +127,7 @@ async def test_a_rollback_removes_only_the_directory_that_its_arrival_created(ho
         other = Vm(name="db", memory_bytes=MIB)
         await transfer.claim(a.pools, pool, other, "2")
         await transfer.remove_claimed(a.pools, pool, other.id, "2")
-        assert [path.name for path in pool.machines.iterdir()] == [vm.id]
+        assert [path.name for path in pool.vms.iterdir()] == [vm.id]
 
 
 @pytest.mark.slow
@@ -138,7 +138,7 @@ async def test_a_source_learns_of_the_takeover_after_the_vm_was_deleted(hosts):
         task = await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
         board.cut = ("vm.take", "answer")
         await failure(a, task)
-        await ended(b, await b.machines.delete(DeleteVm(vm="web", force=True), "test"))
+        await ended(b, await b.vms.delete(DeleteVm(vm="web", force=True), "test"))
         board.mend()
         await until(lambda: not a.tasks.list("active"), "the settlement")
         assert nothing_is_left(a)
@@ -149,10 +149,10 @@ async def test_a_forced_stop_during_a_migration_leaves_one_stopped_vm(hosts):
         await create(a, "web")
         task = await a.migration.migrate(MigrateVm(vm="web", to="b", limit_bps=1000), "test")
         await until(lambda: b.power.guests, "the receiving QEMU")
-        await ended(a, await a.machines.stop(StopVm(vm="web", force=True), "test"))
-        await a.tasks.ended(task.id)
+        await ended(a, await a.vms.stop(StopVm(vm="web", force=True), "test"))
+        await a.tasks.wait_ended(task.id)
         await until(lambda: nothing_is_left(b), "the rollback")
-        vm = a.inventory.machine("web")
+        vm = a.inventory.find_vm("web")
         assert (vm.wanted, vm.move, a.power.guests) == ("stopped", None, {})
 
 

@@ -7,11 +7,11 @@ import pytest
 
 from novacron.database.host_records import Put
 from novacron.orchestration.requests import ImportImage, OfVm
-from novacron.orchestration.tasks.record import Task
+from novacron.tasks.record import Task
 from novacron.vm.errors import VmConflictError
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import PoolUnavailableError
-from tests.orchestration.hosts import bring, create, failure
+from tests.orchestration.qemu_host import bring, create, failure
 from tests.vm.disk_files import raw_disk
 
 
@@ -25,8 +25,8 @@ async def test_check_names_what_is_orphaned_missing_or_broken(host):
         vm = await create(parts, "web", start=False)
         pool = parts.pools.get("local")
         assert await kinds(parts) == []
-        disk = pool.place(vm.disks[0].file)
-        shutil.copytree(disk.parent, pool.machines / str(uuid.uuid4()))
+        disk = pool.path_of(vm.disks[0].file)
+        shutil.copytree(disk.parent, pool.vms / str(uuid.uuid4()))
         disk.with_name("stray.qcow2").write_bytes(b"a guest's writes")
         assert await kinds(parts) == [("orphan", False)] * 2
         assert await kinds(parts, repair=True) == [("orphan", True)] * 2
@@ -60,7 +60,7 @@ async def test_an_absent_pool_refuses_deletions_until_it_is_accepted(host, tmp_p
         path.mkdir()
         with pytest.raises(PoolUnavailableError):
             await parts.images.delete("debian")
-        error = await failure(parts, await parts.machines.start(OfVm(vm="web"), "test"))
+        error = await failure(parts, await parts.vms.start(OfVm(vm="web"), "test"))
         assert error["code"] == "vm.unavailable"
         assert await kinds(parts, repair=True) == [("absent", False)]
         assert list(path.iterdir()) == []

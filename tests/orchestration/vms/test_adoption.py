@@ -10,7 +10,7 @@ from novacron.orchestration.requests import DeleteVm, StopVm
 from novacron.vm.errors import VmConflictError, VmUnavailableError
 from novacron.vm.qemu import processes
 from novacron.vm.spec import Move
-from tests.orchestration.hosts import create, ended, state, until
+from tests.orchestration.qemu_host import create, ended, state, until
 
 LEAVING = Move(id="move", node="b", node_name="b", state="leaving")
 
@@ -39,7 +39,7 @@ async def test_failover_and_migrating_vms_are_adopted(host, lost):
         for name, change in changes.items():
             await parts.inventory.save((await create(parts, name)).model_copy(update=change))
         before = {id: guest.process for id, guest in parts.power.guests.items()}
-        launcher = int((await parts.hypervisor._launcher._ask("hello"))[0][1])
+        launcher = int((await parts.hypervisor._launcher._request("hello"))[0][1])
     if lost == "launcher":
         os.kill(launcher, signal.SIGKILL)
         await until(lambda: processes.start_time(launcher) is None)
@@ -50,7 +50,7 @@ async def test_failover_and_migrating_vms_are_adopted(host, lost):
     async with host.running() as parts:
         assert {id: guest.process for id, guest in parts.power.guests.items()} == before
         for name in changes:
-            await ended(parts, await parts.machines.stop(StopVm(vm=name, force=True), "test"))
+            await ended(parts, await parts.vms.stop(StopVm(vm=name, force=True), "test"))
     assert not any(processes.is_running(one.pid, one.started) for one in before.values())
 
 
@@ -65,7 +65,7 @@ async def test_the_qemu_of_another_node_of_this_host_is_left_alone(hosts):
             b.hypervisor.directory(machine.id).mkdir(parents=True)
         async with hosts[1].running() as b:
             assert not b.power.guests
-            await b.power.stop(machine, force=True, within=0)
+            await b.power.stop(machine, force=True, timeout_seconds=0)
         await a.power.guests[machine.id].execute("query-status")
 
 
@@ -78,7 +78,7 @@ async def test_a_qemu_that_nobody_attends_keeps_its_sockets_and_ends_with_its_vm
         with pytest.raises(VmConflictError):
             await parts.power.start(machine)
         assert (stray.directory / "qmp").is_socket()
-        await ended(parts, await parts.machines.delete(DeleteVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.vms.delete(DeleteVm(vm="web", force=True), "test"))
         assert not processes.is_running(stray.process.pid, stray.process.started)
 
 

@@ -7,7 +7,7 @@ import trio
 
 from novacron.orchestration.requests import DeleteVm, OfVm
 from novacron.vm.errors import VmConflictError
-from tests.orchestration.hosts import (
+from tests.orchestration.qemu_host import (
     answering,
     boot_with_disk,
     create,
@@ -27,7 +27,7 @@ async def parts_of(data, size=100_000):
 
 
 async def take_in(parts, data, name=""):
-    return await parts.machines.receive(name, len(data), "test", parts_of(data))
+    return await parts.vms.receive(name, len(data), "test", parts_of(data))
 
 
 async def idle(parts):
@@ -39,10 +39,10 @@ async def test_a_running_machine_is_exported_and_imported_as_another(host):
     async with host.running() as parts:
         machine = await boot_with_disk(parts)
         await shell(parts, "echo kept >/mnt/disk; sync")
-        data = b"".join([chunk async for chunk in parts.machines.send("web", "test")])
+        data = b"".join([chunk async for chunk in parts.vms.send("web", "test")])
         await idle(parts)
         assert len(layers(parts)) == 1
-        assert parts.inventory.machine("web").snapshots == ()
+        assert parts.inventory.find_vm("web").snapshots == ()
         assert await shell(parts, "cat /mnt/disk") == "kept"
 
         with pytest.raises(VmConflictError, match="there is a virtual machine web already"):
@@ -50,18 +50,18 @@ async def test_a_running_machine_is_exported_and_imported_as_another(host):
         assert "web already" in (await failure(parts, await take_in(parts, data)))["what"]
         broken = data[: len(data) // 2] + b"damaged" + data[len(data) // 2 + 7 :]
         await failure(parts, await take_in(parts, broken, "broken"))
-        assert [vm["name"] for vm in parts.machines.list()] == ["web"]
-        assert len(list(parts.pools.get("local").machines.iterdir())) == 1
+        assert [vm["name"] for vm in parts.vms.list()] == ["web"]
+        assert len(list(parts.pools.get("local").vms.iterdir())) == 1
 
         result = await ended(parts, await take_in(parts, data, "copy"))
         assert (result["vm"]["name"], result["vm"]["state"]) == ("copy", "stopped")
-        copy = parts.inventory.machine("copy")
+        copy = parts.inventory.find_vm("copy")
         assert (copy.id != machine.id, copy.nics[0].mac != machine.nics[0].mac) == (True, True)
         # Its kernel was here already.
         assert (copy.kernel, copy.initrd) == (machine.kernel, machine.initrd)
         assert len(list(parts.pools.get("local").images.iterdir())) == 2
-        await ended(parts, await parts.machines.delete(DeleteVm(vm="web", force=True), "test"))
-        await ended(parts, await parts.machines.start(OfVm(vm="copy"), "test"))
+        await ended(parts, await parts.vms.delete(DeleteVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.vms.start(OfVm(vm="copy"), "test"))
         await answering(parts, "copy")
         said = await shell(
             parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk; hostname", "copy"
@@ -72,12 +72,12 @@ async def test_a_running_machine_is_exported_and_imported_as_another(host):
 async def test_an_export_that_nobody_takes_any_more_leaves_nothing(host):
     async with host.running() as parts:
         await create(parts, "web", start=False)
-        async with contextlib.aclosing(parts.machines.send("web", "test")) as chunks:
+        async with contextlib.aclosing(parts.vms.send("web", "test")) as chunks:
             async for _ in chunks:
                 break
         await idle(parts)
         assert len(layers(parts)) == 1
         task = next(task for task in parts.tasks.list() if task["kind"] == "vm.export")
         assert task["state"] == "failed"
-        assert parts.inventory.machine("web").snapshots == ()
+        assert parts.inventory.find_vm("web").snapshots == ()
         assert state(parts, "web")["state"] == "stopped"

@@ -12,7 +12,7 @@ from novacron.orchestration.requests import (
     TakeSnapshot,
 )
 from novacron.vm.errors import VmConflictError
-from tests.orchestration.hosts import (
+from tests.orchestration.qemu_host import (
     MIB,
     answering,
     boot_with_disk,
@@ -28,7 +28,7 @@ from tests.orchestration.hosts import (
 
 async def clone(parts, name, **more):
     wanted = CloneVm(vm="web", name=name, **more)
-    return await ended(parts, await parts.machines.clone(wanted, "test"))
+    return await ended(parts, await parts.vms.clone(wanted, "test"))
 
 
 @pytest.mark.slow
@@ -40,7 +40,7 @@ async def test_a_running_machine_is_copied_as_it_is_and_as_it_was(host):
         machine = await boot_with_disk(parts, publish=(port,))
         await shell(parts, "echo old >/mnt/disk; sync")
         wanted = TakeSnapshot(vm="web", name="first", memory=False)
-        await ended(parts, await parts.machines.snapshot(wanted, "test"))
+        await ended(parts, await parts.vms.snapshot(wanted, "test"))
         await shell(parts, "echo new >/mnt/disk; sync")
 
         result = await clone(parts, "copy", start=True)
@@ -48,15 +48,15 @@ async def test_a_running_machine_is_copied_as_it_is_and_as_it_was(host):
         await clone(parts, "older", snapshot="first")
         assert layers(parts) == ["root", "root"]
         assert state(parts, "older")["state"] == "stopped"
-        copy = parts.inventory.machine("copy")
+        copy = parts.inventory.find_vm("copy")
         assert copy.id != machine.id
         assert copy.nics[0].mac != machine.nics[0].mac
         assert copy.nics[0].publish == copy.snapshots == ()
 
         # The original runs on, and neither needs the other.
         assert await shell(parts, "cat /mnt/disk") == "new"
-        await ended(parts, await parts.machines.delete(DeleteVm(vm="web", force=True), "test"))
-        await ended(parts, await parts.machines.start(OfVm(vm="older"), "test"))
+        await ended(parts, await parts.vms.delete(DeleteVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.vms.start(OfVm(vm="older"), "test"))
         for name, text in (("copy", "new"), ("older", "old")):
             await answering(parts, name)
             said = await shell(
@@ -73,7 +73,7 @@ async def test_copies_of_a_machine_from_an_image_share_the_image(host, tmp_path)
         await bring(parts, "base", disk, "disk")
         await create(parts, "web", image="base", disk_bytes=None, start=False)
         await clone(parts, "copy")
-        directory = vm_directory(parts, parts.inventory.machine("copy"))
+        directory = vm_directory(parts, parts.inventory.find_vm("copy"))
         assert next(directory.glob("root*.qcow2")).stat().st_blocks * 512 < MIB
         assert parts.images.view("base")["used_by"] == ["copy", "web"]
         with pytest.raises(VmConflictError, match="there is a virtual machine copy already"):

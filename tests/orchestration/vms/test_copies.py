@@ -18,7 +18,7 @@ from novacron.vm.devices import state_files
 from novacron.vm.devices.registry import cdroms, writable_disks
 from novacron.vm.errors import VmConflictError
 from novacron.vm.qemu import freeze
-from tests.orchestration.hosts import (
+from tests.orchestration.qemu_host import (
     MIB,
     boot_with_disk,
     bring,
@@ -46,30 +46,30 @@ async def test_an_import_is_the_same_instance_only_in_place_of_its_original(host
     (tmp_path / "tank").mkdir()
     async with host.running(pools={"tank": str(tmp_path / "tank")}) as parts:
         original = await with_iso(parts, tmp_path, start=False, user_data="#!/bin/sh")
-        data = b"".join([chunk async for chunk in parts.machines.send("web", "test")])
+        data = b"".join([chunk async for chunk in parts.vms.send("web", "test")])
 
         async def imported(name, pool="local"):
-            task = await parts.machines.receive(name, 0, "test", parts_of(data), pool)
-            return parts.inventory.machine((await ended(parts, task))["vm"]["id"])
+            task = await parts.vms.receive(name, 0, "test", parts_of(data), pool)
+            return parts.inventory.find_vm((await ended(parts, task))["vm"]["id"])
 
         await idle(parts)
-        await parts.machines.edit(EditVm(vm="web", name="old"))
+        await parts.vms.edit(EditVm(vm="web", name="old"))
         beside = await imported("")
         assert instance_id(beside) == beside.id
         assert cdroms(beside)[0].image == cdroms(original)[0].image
         for name in ("old", "web"):
-            await ended(parts, await parts.machines.delete(DeleteVm(vm=name), "test"))
+            await ended(parts, await parts.vms.delete(DeleteVm(vm=name), "test"))
         await parts.images.delete("setup")
 
         restored = await imported("", "tank")
         assert instance_id(restored) == original.id
         tank = parts.pools.get("tank")
         assert {disk.pool for disk in restored.disks} == {"tank"}
-        assert tank.place(cdroms(restored)[0].file).read_bytes() == ISO
+        assert tank.path_of(cdroms(restored)[0].file).read_bytes() == ISO
         assert original.id.encode() in seed_image(restored)
-        assert (tank.machines / restored.id / "seed.iso").read_bytes() == seed_image(restored)
-        await ended(parts, await parts.machines.clone(CloneVm(vm="web", name="copy"), "test"))
-        assert parts.inventory.machine("copy").instance_id is None
+        assert (tank.vms / restored.id / "seed.iso").read_bytes() == seed_image(restored)
+        await ended(parts, await parts.vms.clone(CloneVm(vm="web", name="copy"), "test"))
+        assert parts.inventory.find_vm("copy").instance_id is None
 
 
 async def test_a_queued_clone_copies_the_vm_as_it_is_when_it_runs(host):
@@ -77,9 +77,9 @@ async def test_a_queued_clone_copies_the_vm_as_it_is_when_it_runs(host):
         vm = await create(parts, "web", start=False, firmware="uefi")
         state = {"uefi-variables.fd": b"boot entries"}
         await state_files.write_all(parts.pools, vm, state)
-        await parts.machines.add_disk(AddDisk(vm="web", name="data", size_bytes=MIB), "test")
-        await ended(parts, await parts.machines.clone(CloneVm(vm="web", name="copy"), "test"))
-        copy = parts.inventory.machine("copy")
+        await parts.vms.add_disk(AddDisk(vm="web", name="data", size_bytes=MIB), "test")
+        await ended(parts, await parts.vms.clone(CloneVm(vm="web", name="copy"), "test"))
+        copy = parts.inventory.find_vm("copy")
         assert [disk.name for disk in writable_disks(copy)] == ["root", "data"]
         assert await state_files.read_all(parts.pools, copy, {}) == state
 
@@ -91,8 +91,8 @@ async def test_a_clone_of_a_snapshot_has_its_uefi_variables(host):
         await take(parts, "clean")
         await state_files.write_all(parts.pools, vm, {"uefi-variables.fd": b"later"})
         request = CloneVm(vm="web", name="copy", snapshot="clean")
-        await ended(parts, await parts.machines.clone(request, "test"))
-        assert await state_files.read_all(parts.pools, parts.inventory.machine("copy"), {}) == then
+        await ended(parts, await parts.vms.clone(request, "test"))
+        assert await state_files.read_all(parts.pools, parts.inventory.find_vm("copy"), {}) == then
 
 
 async def test_nothing_is_deleted_or_merged_under_an_export(host):
@@ -102,14 +102,14 @@ async def test_nothing_is_deleted_or_merged_under_an_export(host):
 
         async def delete(name):
             request = DeleteSnapshot(vm="web", snapshot=name)
-            await ended(parts, await parts.machines.delete_snapshot(request, "test"))
+            await ended(parts, await parts.vms.delete_snapshot(request, "test"))
 
-        async with contextlib.aclosing(parts.machines.send("web", "test")) as chunks:
+        async with contextlib.aclosing(parts.vms.send("web", "test")) as chunks:
             await anext(chunks)
             before = layers(parts)
             await delete("older")
             with pytest.raises(VmConflictError):
-                await delete(parts.inventory.machine("web").snapshots[0].id)
+                await delete(parts.inventory.find_vm("web").snapshots[0].id)
             assert layers(parts) == before
             assert b"QFI\xfb" in b"".join([chunk async for chunk in chunks])
         await idle(parts)
@@ -119,15 +119,15 @@ async def test_nothing_is_deleted_or_merged_under_an_export(host):
 async def test_the_snapshot_of_an_export_does_not_outlive_a_crash(host):
     async with host.running() as parts:
         await create(parts, "web", start=False)
-        async with contextlib.aclosing(parts.machines.send("web", "test")) as chunks:
+        async with contextlib.aclosing(parts.vms.send("web", "test")) as chunks:
             await anext(chunks)
             parts.tasks.close()  # The clean-up is queued, and never runs.
         await until(lambda: len(parts.tasks.list("active")) == 1)
         await parts.tasks.cancel(parts.tasks.list("active")[0]["id"])
-        assert parts.inventory.machine("web").snapshots[0].temporary
+        assert parts.inventory.find_vm("web").snapshots[0].temporary
     async with host.running() as parts, trio.open_nursery() as nursery:
         nursery.start_soon(parts.exports.sweep)
-        await until(lambda: not parts.inventory.machine("web").snapshots)
+        await until(lambda: not parts.inventory.find_vm("web").snapshots)
         await idle(parts)
         assert len(layers(parts)) == 1
         nursery.cancel_scope.cancel()
@@ -138,9 +138,9 @@ async def test_an_ejected_iso_leaves_qemu_and_saved_memory(host, tmp_path, how):
     async with host.running() as parts:
         vm = await with_iso(parts, tmp_path)
         if how == "edit":
-            await parts.machines.edit(EditVm(vm="web", eject=True))
+            await parts.vms.edit(EditVm(vm="web", eject=True))
         else:
-            task = await parts.machines.remove_disk(RemoveDisk(vm="web", disk="cdrom"), "test")
+            task = await parts.vms.remove_disk(RemoveDisk(vm="web", disk="cdrom"), "test")
             await ended(parts, task)
         await parts.images.delete("setup")
         await take(parts, "installed")
@@ -164,7 +164,7 @@ async def test_a_guest_that_a_killed_node_left_frozen_is_thawed(host):
     async with host.running() as parts:
         vm = await boot_with_disk(parts)
         guest = parts.power.guests[vm.id]
-        task = await parts.machines.clone(CloneVm(vm="web", name="copy"), "test")
+        task = await parts.vms.clone(CloneVm(vm="web", name="copy"), "test")
         assert (await ended(parts, task))["frozen"]
         assert await guest.agent.call("guest-fsfreeze-status") == "thawed"
     die(host, "vm.snapshot", "transaction", id=vm.id, snapshot="s1", name="first", memory=False)

@@ -11,10 +11,10 @@ from novacron.orchestration.scheduler.baseline import (
 )
 from novacron.placement.processors import BASE, LEVELS, features
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
-from novacron.vm.qemu.features import cpu_of
+from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.qemu.installation import Qemu
-from tests.orchestration.hosts import create, ended, restore, take
-from tests.orchestration.test_scheduler import made
+from tests.orchestration.qemu_host import create, ended, restore, take
+from tests.orchestration.scheduler.test_scheduler import made
 from tests.vm.qemu.stand_ins import kvm_qemu, newest_types, older_qemu, stand_in
 
 V4, V3 = map(set, LEVELS)
@@ -25,7 +25,7 @@ async def test_a_single_node_gives_the_best_cpu_that_kvm_offers(host):
     qemu = kvm_qemu(host.root, offered | {"vmx-ept", "aes"})
     async with host.running(accelerator="kvm", qemu=qemu) as parts:
         await made(parts, "web", start=False)
-        assert features(parts.inventory.machine("web").cpu_model) == offered
+        assert features(parts.inventory.find_vm("web").cpu_model) == offered
         told = read_host((await parts.swarm.host.status()).to_wire())
         assert set(told.kvm_features) == offered | {"aes"}
 
@@ -36,7 +36,7 @@ async def test_without_an_answer_of_kvm_the_kernels_flags_decide(host, caplog):
         await made(parts, "web", start=False)
         flags = set((await parts.swarm.host.status()).cpu_features)
         level = next(one for one in (V4, V3, set()) if one <= flags)
-        assert features(parts.inventory.machine("web").cpu_model) == level
+        assert features(parts.inventory.find_vm("web").cpu_model) == level
         assert "no KVM" in parts.hypervisor.cpu.problem
         assert "no KVM" in caplog.text
 
@@ -62,13 +62,15 @@ async def test_an_edited_model_applies_at_the_next_start_and_not_to_saved_memory
 
         async def has_movbe():
             model = (await parts.hypervisor.hardware(machine)).cpu_model
-            return "movbe" in (await cpu_of(parts.power.guests[machine.id], model)).features
+            return (
+                "movbe" in (await query_guest_cpu(parts.power.guests[machine.id], model)).features
+            )
 
         shown = await parts.swarm.scheduler.edit(EditVm(vm="web", cpu_model="X86-64-V2,+MOVBE"))
         assert (shown["cpu_model"], shown["restart_needed"]) == ("Westmere,+movbe", True)
         await take(parts, "before")
         assert not await has_movbe()
-        await ended(parts, await parts.machines.restart(RestartVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.vms.restart(RestartVm(vm="web", force=True), "test"))
         assert await has_movbe()
         await restore(parts, "before")
         assert not await has_movbe()
@@ -82,7 +84,7 @@ async def test_a_model_that_cannot_run_here_changes_nothing(host, model):
             await parts.swarm.scheduler.edit(EditVm(vm="web", cpu_model=model))
         with pytest.raises(VmInvalidError):
             await made(parts, "db", cpu_model=model)
-        assert list(parts.inventory.machines.values()) == [machine]
+        assert list(parts.inventory.vms.values()) == [machine]
 
 
 async def test_a_type_that_qemu_lacks_changes_at_a_boot_and_never_under_saved_memory(host):
@@ -91,10 +93,10 @@ async def test_a_type_that_qemu_lacks_changes_at_a_boot_and_never_under_saved_me
         await create(parts, "web")
         await take(parts, "warm")
         await take(parts, "cold", memory=False)
-        await ended(parts, await parts.machines.stop(StopVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.vms.stop(StopVm(vm="web", force=True), "test"))
     async with host.running(accelerator="tcg", qemu=older_qemu(host.root)) as parts:
-        await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
-        machine = parts.inventory.machine("web")
+        await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
+        machine = parts.inventory.find_vm("web")
         assert (machine.machine_type, machine.snapshots[0].hardware.machine_type) == (old, new)
         guest = parts.power.guests[machine.id]
         with pytest.raises(VmUnavailableError, match=new):
@@ -102,5 +104,5 @@ async def test_a_type_that_qemu_lacks_changes_at_a_boot_and_never_under_saved_me
         assert parts.power.guests[machine.id] is guest
         await restore(parts, "cold")
         wanted = CloneVm(vm="web", name="copy", snapshot="warm", start=True)
-        await ended(parts, await parts.machines.clone(wanted, "test"))
+        await ended(parts, await parts.vms.clone(wanted, "test"))
         assert [one.machine_type for one in parts.power.running()] == [old, old]

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from novacron.orchestration.requests import DeleteSnapshot, OfVm
-from novacron.orchestration.vms import layers as overlays
-from tests.orchestration.hosts import (
+from novacron.orchestration.vms import overlays
+from tests.orchestration.qemu_host import (
     MIB,
     create,
     disk_path,
@@ -43,12 +43,12 @@ async def test_a_merge_needs_only_what_differs_and_is_retried(
     async with host.running(pools={"small": str(small_pool)}) as parts:
 
         def disk():
-            return disk_path(parts, parts.inventory.machine("web").disks[0])
+            return disk_path(parts, parts.inventory.find_vm("web").disks[0])
 
         async def delete(name):
             fill(small_pool / "filler")
             request = DeleteSnapshot(vm="web", snapshot=name)
-            await ended(parts, await parts.machines.delete_snapshot(request, "test"))
+            await ended(parts, await parts.vms.delete_snapshot(request, "test"))
 
         await create(parts, "web", pool="small", disk_bytes=16 * MIB, start=False)
         write(disk(), 0, 4 * MIB, 1)
@@ -58,15 +58,15 @@ async def test_a_merge_needs_only_what_differs_and_is_retried(
         write(disk(), 8 * MIB, 3 * MIB, 3)
         expected = content(disk(), 0, 16 * MIB)
         if running:
-            await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
+            await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
         await delete("overwritten")
         assert len(layers(parts)) == 2
         await delete("apart")
         assert len(layers(parts)) == 2
-        assert not parts.inventory.machine("web").snapshots
+        assert not parts.inventory.find_vm("web").snapshots
         (small_pool / "filler").unlink()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(parts.layers.retry_merges)
+            nursery.start_soon(parts.overlays.retry_merges)
             await until(lambda: len(list(disk().parent.iterdir())) == 1, "the merge")
             await until(lambda: not parts.tasks.list("active"), "the end of all tasks")
             nursery.cancel_scope.cancel()

@@ -6,7 +6,7 @@ import pytest
 
 from novacron.orchestration.requests import Execute, OfVm, ReadLog, StopVm
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnresponsiveError
-from tests.orchestration.hosts import MIB, boot, create, ended, run, state, until
+from tests.orchestration.qemu_host import MIB, boot, create, ended, run, state, until
 from tests.prerequisites import tmpfs
 
 
@@ -15,35 +15,35 @@ async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_ask
         machine = await boot(parts)
         assert await run(parts, "web", "cat", data="typed") == "typed"
         assert (await run(parts, "web", "hostname")).strip() == "web"
-        assert "NovaCron guest ready" in (await parts.machines.log(ReadLog(vm="web")))["text"]
+        assert "NovaCron guest ready" in (await parts.vms.log(ReadLog(vm="web")))["text"]
         with pytest.raises(VmConflictError, match="cannot run nothing"):
-            await parts.machines.execute(Execute(vm="web", command=("nothing",)))
-        failed = await parts.machines.execute(Execute(vm="web", command=("sh", "-c", "exit 7")))
+            await parts.vms.execute(Execute(vm="web", command=("nothing",)))
+        failed = await parts.vms.execute(Execute(vm="web", command=("sh", "-c", "exit 7")))
         assert failed["exit_code"] == 7
         content = b64encode(bytes(range(256))).decode()
         copied = Execute(vm="web", command=("cat",), input=content, encoding="base64")
-        assert (await parts.machines.execute(copied))["stdout"] == content
-        await parts.machines.pause(OfVm(vm="web"))
+        assert (await parts.vms.execute(copied))["stdout"] == content
+        await parts.vms.pause(OfVm(vm="web"))
         with pytest.raises(VmConflictError, match="is paused"):
-            await parts.machines.execute(Execute(vm="web", command=("true",)))
-        await parts.machines.resume(OfVm(vm="web"))
+            await parts.vms.execute(Execute(vm="web", command=("true",)))
+        await parts.vms.resume(OfVm(vm="web"))
         with pytest.raises(VmInvalidError, match="kernel is a kernel or an initrd"):
             await create(parts, "db", image="kernel")
 
         guest = parts.power.guests[machine.id]
-        async with await guest.port(80) as stream:
+        async with await guest.connect_port(80) as stream:
             await stream.send_all(b"GET / HTTP/1.0\r\n\r\n")
             assert (await stream.receive_some()).startswith(b"HTTP/1.")
         with pytest.raises(VmUnresponsiveError, match="nothing answers on port 81"):
-            await guest.port(81)
+            await guest.connect_port(81)
 
-        async with await parts.machines.console("web") as console:
+        async with await parts.vms.console("web") as console:
             await console.send_all(b"echo $((6 * 7))\n")
             said = b""
             while b"\n42" not in said:
                 said += await console.receive_some()
 
-        await ended(parts, await parts.machines.stop(StopVm(vm="web"), "test"))
+        await ended(parts, await parts.vms.stop(StopVm(vm="web"), "test"))
         assert "its guest shut down" in state(parts, "web")["last_exit"]
         assert state(parts, "web")["wanted"] == "stopped"
 
@@ -60,7 +60,7 @@ async def test_a_machine_whose_disk_is_full_pauses_once_and_goes_on_once(host, s
             timeout=0.5,
         )
         with pytest.raises(VmUnresponsiveError):
-            await parts.machines.execute(write)
+            await parts.vms.execute(write)
         await until(lambda: state(parts, "web")["state"] == "paused")
         assert state(parts, "web")["why"] == "no space left for root"
         filler.unlink()

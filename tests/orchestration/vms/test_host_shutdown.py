@@ -12,12 +12,12 @@ from novacron.config.schema import OrchestrationSettings, VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.lock import DataDirectoryLock
 from novacron.orchestration.requests import OfVm
-from novacron.orchestration.tasks.record import TaskArguments
 from novacron.orchestration.vms.host_shutdown import dependents, shut_down_guests
+from novacron.tasks.record import TaskArguments
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.guest import Guest
 from novacron.vm.spec import Move, Vm
-from tests.orchestration.hosts import boot, create, state, until
+from tests.orchestration.qemu_host import boot, create, state, until
 
 
 async def shut_down(host, timeout_seconds):
@@ -56,7 +56,7 @@ def test_the_order_is_the_reverse_of_after_also_through_others_and_despite_cycle
 async def test_a_paused_guest_shuts_down_cleanly_and_returns(host):
     async with host.running() as parts:
         machine = await boot(parts, restart="no")
-        await parts.machines.pause(OfVm(vm="web"))
+        await parts.vms.pause(OfVm(vm="web"))
         console = parts.hypervisor.directory(machine.id) / "console.log"
     assert await shut_down(host, 100) == [("web", "shut_down")]
     assert "Power down" in console.read_text(errors="replace")

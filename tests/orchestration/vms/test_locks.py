@@ -14,7 +14,7 @@ from novacron.orchestration.vms.locks import acquire_locks
 from novacron.vm.devices.registry import state_files, writable_disks
 from novacron.vm.spec import Taken
 from novacron.vm.storage.directory.qcow2 import is_in_use
-from tests.orchestration.hosts import MIB, create, disk_path, ended, state, until
+from tests.orchestration.qemu_host import MIB, create, disk_path, ended, state, until
 from tests.orchestration.replicas import content, write
 
 
@@ -41,7 +41,7 @@ async def qemu_io(path, command):
 
 async def snapshot(parts, name):
     request = TakeSnapshot(vm="db", name=name, memory=False)
-    await ended(parts, await parts.machines.snapshot(request, "test"))
+    await ended(parts, await parts.vms.snapshot(request, "test"))
 
 
 @pytest.mark.slow
@@ -51,35 +51,35 @@ async def test_locks_return_once_the_lost_nodes_qemu_is_gone(host, monkeypatch, 
     async with host.running() as parts:
         await create(parts, "db", start=False, firmware="uefi")
         data = AddDisk(vm="db", name="data", size_bytes=MIB)
-        await ended(parts, await parts.machines.add_disk(data, "test"))
-        [root, _] = writable_disks(parts.inventory.machine("db"))
+        await ended(parts, await parts.vms.add_disk(data, "test"))
+        [root, _] = writable_disks(parts.inventory.find_vm("db"))
         assert not await qemu_io(disk_path(parts, root), "write -P 1 0 64k")
         await snapshot(parts, "before")
-        vm = parts.inventory.machine("db")
+        vm = parts.inventory.find_vm("db")
         await parts.inventory.update(vm.id, taken=Taken(node="a", node_name="a", at=1.0))
         files = [disk_path(parts, disk) for disk in writable_disks(vm)]
-        files += [parts.pools.get(one.pool).place(one.file) for one in state_files(vm)]
+        files += [parts.pools.get(one.pool).path_of(one.file) for one in state_files(vm)]
         assert len(files) == 3
 
         async with locked_by_another_qemu(files[0]):
-            await ended(parts, await parts.machines.start(OfVm(vm="db"), "test"))
+            await ended(parts, await parts.vms.start(OfVm(vm="db"), "test"))
             guest = parts.power.guests[vm.id]
             await write(parts, "write -P 2 64k 64k")
             if snapshot_meanwhile:
                 await snapshot(parts, "meanwhile")
             assert not await acquire_locks(parts.pools, vm, guest)
             assert not any(is_in_use(file) for file in files[1:])
-        await until(lambda: parts.inventory.machine("db").taken.locks, "the locks")
+        await until(lambda: parts.inventory.find_vm("db").taken.locks, "the locks")
         assert all(is_in_use(file) for file in files)
         assert b"lock" in await qemu_io(files[0], "quit")
 
         await write(parts, "write -P 3 128k 64k")
         for name in ["meanwhile"] * snapshot_meanwhile + ["before"]:
             request = DeleteSnapshot(vm="db", snapshot=name)
-            result = await ended(parts, await parts.machines.delete_snapshot(request, "test"))
+            result = await ended(parts, await parts.vms.delete_snapshot(request, "test"))
             assert "warning" not in result
         await write(parts, "write -P 4 192k 64k")
-        path = disk_path(parts, writable_disks(parts.inventory.machine("db"))[0])
+        path = disk_path(parts, writable_disks(parts.inventory.find_vm("db"))[0])
         assert is_in_use(path)
         assert list(content(path)[: 256 * 1024 : 64 * 1024]) == [1, 2, 3, 4]
         assert (state(parts, "db")["state"], parts.power.guests[vm.id]) == ("running", guest)
@@ -92,4 +92,4 @@ async def test_a_frozen_qemu_is_not_asked_to_take_its_locks(host):
         vm = await create(parts, "db", start=False)
         await parts.inventory.update(vm.id, taken=Taken(node="a", node_name="a", at=1.0))
         without_monitor = SimpleNamespace(id=vm.id, state="paused", held="there is no quorum")
-        assert not await parts.power._try_locks(without_monitor)
+        assert not await parts.power._try_acquire_locks(without_monitor)

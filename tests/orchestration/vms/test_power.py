@@ -13,7 +13,7 @@ from novacron.orchestration.requests import DeleteVm, EditVm, OfVm, PublishedPor
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmInvalidError, VmNotFoundError
 from novacron.vm.qemu.launcher import Launch
 from novacron.vm.qemu.processes import is_frozen
-from tests.orchestration.hosts import MIB, create, ended, failure, state, until
+from tests.orchestration.qemu_host import MIB, create, ended, failure, state, until
 
 
 async def test_the_next_run_of_the_node_finds_a_machine_with_the_same_process(host):
@@ -24,7 +24,7 @@ async def test_the_next_run_of_the_node_finds_a_machine_with_the_same_process(ho
         await until(lambda: state(parts, "web")["state"] == "running")
         assert state(parts, "web")["pid"] == pid
         with pytest.raises(VmConflictError, match="is already running"):
-            await parts.machines.start(OfVm(vm="web"), "test")
+            await parts.vms.start(OfVm(vm="web"), "test")
 
 
 async def test_a_launch_that_the_watchdog_froze_does_not_block_the_next_start(host):
@@ -42,7 +42,7 @@ async def test_a_launch_that_the_watchdog_froze_does_not_block_the_next_start(ho
                 # It was quicker than the watchdog.
                 with contextlib.suppress(VmNotFoundError):
                     await launcher.kill(vm.id, signal.SIGKILL)
-        await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
+        await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
         [child] = [one for one in await launcher.children() if one.id == vm.id]
         assert child.pid == state(parts, "web")["pid"]
         assert not await parts.hypervisor._kill_stuck_launch(vm.id)
@@ -57,8 +57,8 @@ async def test_a_machine_without_its_sockets_is_not_taken_for_stopped(host):
     async with host.running() as parts:
         await until(lambda: state(parts, "web")["state"] == "unresponsive")
         with pytest.raises(VmConflictError, match="is already running"):
-            await parts.machines.start(OfVm(vm="web"), "test")
-        await ended(parts, await parts.machines.stop(StopVm(vm="web", force=True), "test"))
+            await parts.vms.start(OfVm(vm="web"), "test")
+        await ended(parts, await parts.vms.stop(StopVm(vm="web", force=True), "test"))
         assert state(parts, "web")["state"] == "stopped"
 
 
@@ -112,7 +112,7 @@ async def test_after_a_reboot_machines_start_as_their_autostart_says(host):
     async with host.running() as parts:
         await until(lambda: len(parts.power.running()) == 2)
         await until(lambda: state(parts, "always")["state"] == "running")
-        pids = {vm["name"]: vm["pid"] for vm in parts.machines.list()}
+        pids = {vm["name"]: vm["pid"] for vm in parts.vms.list()}
         assert (pids["stopped"], pids["never"]) == (None, None)
         events = (await parts.events.read(0, kind="vm"))["events"]
         started = [event["name"] for event in events if event["data"].get("state") == "running"]
@@ -122,9 +122,7 @@ async def test_after_a_reboot_machines_start_as_their_autostart_says(host):
 async def test_a_stop_that_the_guest_does_not_heed_says_what_to_do(host):
     async with host.running() as parts:
         await create(parts, "web")
-        error = await failure(
-            parts, await parts.machines.stop(StopVm(vm="web", timeout=0.2), "test")
-        )
+        error = await failure(parts, await parts.vms.stop(StopVm(vm="web", timeout=0.2), "test"))
         assert "--force web" in error["remedy"]
         assert state(parts, "web")["state"] == "running"
 
@@ -147,8 +145,8 @@ async def test_what_cannot_work_is_refused_before_anything_is_made(host):
             for kind, text, more in cases:
                 with pytest.raises(kind, match=text):
                     await create(parts, **{"name": "db", **more})
-            assert [vm["name"] for vm in parts.machines.list()] == ["web"]
-            assert len(list(parts.pools.get("local").machines.iterdir())) == 1
+            assert [vm["name"] for vm in parts.vms.list()] == ["web"]
+            assert len(list(parts.pools.get("local").vms.iterdir())) == 1
 
 
 def _port(port):
@@ -160,24 +158,22 @@ async def test_a_running_machine_is_deleted_only_by_force_and_leaves_nothing(hos
         await create(parts, "web")
         pid = state(parts, "web")["pid"]
         with pytest.raises(VmConflictError, match="is running"):
-            await parts.machines.delete(DeleteVm(vm="web"), "test")
-        await ended(parts, await parts.machines.delete(DeleteVm(vm="web", force=True), "test"))
-        assert not parts.machines.list()
-        assert not list(parts.pools.get("local").machines.iterdir())
+            await parts.vms.delete(DeleteVm(vm="web"), "test")
+        await ended(parts, await parts.vms.delete(DeleteVm(vm="web", force=True), "test"))
+        assert not parts.vms.list()
+        assert not list(parts.pools.get("local").vms.iterdir())
         assert not os.path.exists(f"/proc/{pid}")
 
 
 async def test_an_edit_says_whether_it_waits_for_the_next_start(host):
     async with host.running() as parts:
         await create(parts, "web")
-        assert not (await parts.machines.edit(EditVm(vm="web", name="shop")))["restart_needed"]
-        edited = await parts.machines.edit(EditVm(vm="shop", memory_bytes=96 * MIB))
+        assert not (await parts.vms.edit(EditVm(vm="web", name="shop")))["restart_needed"]
+        edited = await parts.vms.edit(EditVm(vm="shop", memory_bytes=96 * MIB))
         assert (edited["restart_needed"], edited["memory_bytes"]) == (True, 96 * MIB)
         # The same again changes nothing, and the machine has not been restarted yet.
-        assert (await parts.machines.edit(EditVm(vm="shop", memory_bytes=96 * MIB)))[
-            "restart_needed"
-        ]
-        await ended(parts, await parts.machines.restart(RestartVm(vm="shop", force=True), "test"))
+        assert (await parts.vms.edit(EditVm(vm="shop", memory_bytes=96 * MIB)))["restart_needed"]
+        await ended(parts, await parts.vms.restart(RestartVm(vm="shop", force=True), "test"))
         assert not state(parts, "shop")["restart_needed"]
 
 
@@ -190,7 +186,7 @@ async def test_a_port_that_is_taken_is_refused_to_a_running_machine_too(host):
             await create(parts, "web", publish=[_port(free)])
             wanted = [_port(free), _port(taken.getsockname()[1])]
             with pytest.raises(VmConflictError, match=f"taken by pid {os.getpid()}"):
-                await parts.machines.edit(EditVm(vm="web", publish=wanted))
-            assert not (await parts.machines.edit(EditVm(vm="web", publish=wanted[:1])))[
+                await parts.vms.edit(EditVm(vm="web", publish=wanted))
+            assert not (await parts.vms.edit(EditVm(vm="web", publish=wanted[:1])))[
                 "restart_needed"
             ]

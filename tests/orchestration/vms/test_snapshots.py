@@ -17,10 +17,10 @@ from novacron.orchestration.requests import (
     StopVm,
     TakeSnapshot,
 )
-from novacron.orchestration.vms.layers import Layers
+from novacron.orchestration.vms.overlays import Overlays
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.live import memory_file, saved_memory
-from tests.orchestration.hosts import (
+from tests.orchestration.qemu_host import (
     MIB,
     answering,
     boot_with_disk,
@@ -41,11 +41,11 @@ from tests.sampling import share
 
 async def delete(parts, name):
     wanted = DeleteSnapshot(vm="web", snapshot=name)
-    return await ended(parts, await parts.machines.delete_snapshot(wanted, "test"))
+    return await ended(parts, await parts.vms.delete_snapshot(wanted, "test"))
 
 
 def snapshots(parts):
-    return [snapshot.name for snapshot in parts.inventory.machine("web").snapshots]
+    return [snapshot.name for snapshot in parts.inventory.find_vm("web").snapshots]
 
 
 async def write(parts, text):
@@ -85,7 +85,7 @@ async def test_a_running_machine_returns_to_each_of_its_snapshots(host):
         assert len(parts.trash_store.entries()) == 3
         await empty_trash(parts)
         assert len(layers(parts)) == 3
-        shown = (await parts.machines.view("web"))["snapshots"]
+        shown = (await parts.vms.view("web"))["snapshots"]
         assert [(one["name"], one["current"]) for one in shown] == [
             ("first", True),
             ("second", False),
@@ -100,11 +100,11 @@ async def test_a_running_machine_returns_to_each_of_its_snapshots(host):
         assert len(layers(parts)) == 1
         await write(parts, "four")
         assert await read(parts) == ["four", "four"]
-        assert not list(vm_directory(parts, parts.inventory.machine("web")).glob("*.memory"))
+        assert not list(vm_directory(parts, parts.inventory.find_vm("web")).glob("*.memory"))
 
         # From the record alone it starts with all of that.
-        await ended(parts, await parts.machines.stop(StopVm(vm="web", force=True), "test"))
-        await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
+        await ended(parts, await parts.vms.stop(StopVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
         await answering(parts)
         assert await shell(parts, "mkdir -p /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "four"
 
@@ -114,13 +114,13 @@ async def test_a_machine_stays_paused_running_or_stopped_through_its_snapshots(h
     async with host.running() as parts:
         await boot_with_disk(parts)
         await write(parts, "one")
-        await parts.machines.pause(OfVm(vm="web"))
+        await parts.vms.pause(OfVm(vm="web"))
         assert (await take(parts, "first"))["paused_seconds"] == 0
         await take(parts, "second")
         assert state(parts, "web")["state"] == "paused"
         await delete(parts, "first")
         assert state(parts, "web")["state"] == "paused"
-        await parts.machines.resume(OfVm(vm="web"))
+        await parts.vms.resume(OfVm(vm="web"))
         assert await read(parts) == ["one", "one"]
         await delete(parts, "second")
 
@@ -131,7 +131,7 @@ async def test_a_machine_stays_paused_running_or_stopped_through_its_snapshots(h
         assert await shell(parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "one"
         assert await shell(parts, "ls /tmp") == ""
 
-        await ended(parts, await parts.machines.stop(StopVm(vm="web", force=True), "test"))
+        await ended(parts, await parts.vms.stop(StopVm(vm="web", force=True), "test"))
         await take(parts, "stopped")
         await restore(parts, "disks")
         await delete(parts, "stopped")
@@ -145,12 +145,12 @@ async def test_it_returns_with_the_memory_and_processors_it_had(host):
     async with host.running() as parts:
         await create(parts, "web", cpus=1)
         # Changed in the description alone: QEMU goes on with what it has.
-        await parts.machines.edit(EditVm(vm="web", cpus=2))
+        await parts.vms.edit(EditVm(vm="web", cpus=2))
         await take(parts, "first")
         edited = EditVm(vm="web", memory_bytes=128 * MIB, cpus=2, restart="always")
-        await parts.machines.edit(edited)
+        await parts.vms.edit(edited)
         await restore(parts, "first")
-        machine = parts.inventory.machine("web")
+        machine = parts.inventory.find_vm("web")
         assert (machine.cpus, machine.memory_bytes, machine.restart) == (1, 64 * MIB, "always")
         assert state(parts, "web")["state"] == "running"
 
@@ -177,9 +177,9 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
             raise OSError(28, "No space left on device")
 
         with monkeypatch.context() as patched:
-            patched.setattr(saved_memory, "_until", full)
+            patched.setattr(saved_memory, "_wait_for_status", full)
             wanted = TakeSnapshot(vm="web", name="first")
-            await failure(parts, await parts.machines.snapshot(wanted, "test"))
+            await failure(parts, await parts.vms.snapshot(wanted, "test"))
         assert snapshots(parts) == []
         assert layers(parts) == ["root"]
         assert await read(parts) == ["one", "one"]
@@ -191,8 +191,8 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
             raise OSError
 
         with monkeypatch.context() as patched:
-            patched.setattr(saved_memory, "_until", dies)
-            await failure(parts, await parts.machines.snapshot(wanted, "test"))
+            patched.setattr(saved_memory, "_wait_for_status", dies)
+            await failure(parts, await parts.vms.snapshot(wanted, "test"))
         await until(lambda: state(parts, "web")["state"] == "running")
         await answering(parts)
         assert await shell(parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "one"
@@ -201,16 +201,16 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
         # A saved memory that is damaged: it starts again from the disks that it had.
         await take(parts, "first")
         await write(parts, "two")
-        machine = parts.inventory.machine("web")
-        memory = parts.pools.get("local").place(machine.snapshots[0].memory)
+        machine = parts.inventory.find_vm("web")
+        memory = parts.pools.get("local").path_of(machine.snapshots[0].memory)
         os.truncate(memory, 10 * MIB)
         wanted = RestoreSnapshot(vm="web", snapshot="first")
-        error = await failure(parts, await parts.machines.restore(wanted, "test"))
+        error = await failure(parts, await parts.vms.restore(wanted, "test"))
         assert "cannot take up the saved memory of web" in error["what"]
         await idle(parts)
         await answering(parts)
         assert await shell(parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "two"
-        assert parts.inventory.machine("web").disks == machine.disks
+        assert parts.inventory.find_vm("web").disks == machine.disks
 
 
 async def test_a_restore_whose_rollback_failed_is_not_rolled_back_by_a_later_node_start(
@@ -223,16 +223,16 @@ async def test_a_restore_whose_rollback_failed_is_not_rolled_back_by_a_later_nod
         await create(parts, "web", start=False)
         await take(parts, "first")
         with monkeypatch.context() as patched:
-            patched.setattr(Layers, "make", full)
-            patched.setattr(Layers, "tidy", full)
+            patched.setattr(Overlays, "create", full)
+            patched.setattr(Overlays, "consolidate", full)
             wanted = RestoreSnapshot(vm="web", snapshot="first")
-            await failure(parts, await parts.machines.restore(wanted, "test"))
+            await failure(parts, await parts.vms.restore(wanted, "test"))
         await take(parts, "second")
-        await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
-        before = state(parts, "web")["pid"], parts.inventory.machine("web").disks, layers(parts)
+        await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
+        before = state(parts, "web")["pid"], parts.inventory.find_vm("web").disks, layers(parts)
     async with host.running() as parts:
         await idle(parts)
-        after = state(parts, "web")["pid"], parts.inventory.machine("web").disks, layers(parts)
+        after = state(parts, "web")["pid"], parts.inventory.find_vm("web").disks, layers(parts)
         assert after == before
 
 
@@ -251,13 +251,13 @@ async def test_a_pool_that_fills_up_or_cannot_be_read_is_named(host, monkeypatch
         with monkeypatch.context() as patched:
             patched.setattr(memory_file, "to_file", to_full_disk)
             wanted = TakeSnapshot(vm="web", name="first")
-            error = await failure(parts, await parts.machines.snapshot(wanted, "test"))
+            error = await failure(parts, await parts.vms.snapshot(wanted, "test"))
         assert error["code"] == "vm.capacity"
         assert (snapshots(parts), state(parts, "web")["state"]) == ([], "running")
         await take(parts, "first")
         monkeypatch.setattr(memory_file, "from_file", from_broken_disk)
         wanted = RestoreSnapshot(vm="web", snapshot="first")
-        error = await failure(parts, await parts.machines.restore(wanted, "test"))
+        error = await failure(parts, await parts.vms.restore(wanted, "test"))
         assert error["code"] == "vm.unavailable"
         assert os.strerror(errno.EIO) in error["why"]
 
@@ -304,7 +304,7 @@ async def test_a_node_that_is_killed_while_it_takes_or_restores_a_snapshot_costs
         await answering(parts)
         await write(parts, "kept")
         await take(parts, "first")
-        snapshot = parts.inventory.machine("web").snapshots[0].id
+        snapshot = parts.inventory.find_vm("web").snapshots[0].id
     for moment in share(RESTORING, 3, 1):
         async with host.running() as parts:
             await until(lambda: state(parts, "web")["state"] == "running", moment)

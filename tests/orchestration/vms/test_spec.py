@@ -17,8 +17,13 @@ from novacron.orchestration.requests import (
     PublishedPort,
     RemoveDisk,
 )
-from novacron.orchestration.scheduler.candidates import fleet, host_of, need_of, need_of_listed
-from novacron.orchestration.spec_versions import check_node_holds, serve_spec_version
+from novacron.orchestration.scheduler.candidates import (
+    build_fleet,
+    host_of,
+    need_of,
+    need_of_listed,
+)
+from novacron.orchestration.spec_versions import check_spec_supported, serve_spec_version
 from novacron.orchestration.vms.admission import Purpose
 from novacron.vm.errors import (
     VmCapacityError,
@@ -29,7 +34,7 @@ from novacron.vm.errors import (
 )
 from novacron.vm.spec import Nic, Publish, Vm
 from novacron.vm.versions import SPEC_VERSION
-from tests.orchestration.hosts import MIB, bring, create, ended, failure, state
+from tests.orchestration.qemu_host import MIB, bring, create, ended, failure, state
 from tests.orchestration.twins import Switchboard
 
 
@@ -39,7 +44,7 @@ def record(name, **more):
 
 async def test_a_protected_vm_keeps_itself_and_its_disks(host):
     async with host.running() as parts:
-        vms = parts.machines
+        vms = parts.vms
         vm = await create(parts, "db", start=False, protect=True)
         await ended(parts, await vms.add_disk(AddDisk(vm="db", name="data", size_bytes=MIB), "t"))
         with pytest.raises(VmConflictError, match="cannot delete"):
@@ -61,10 +66,10 @@ async def test_references_follow_a_rename_and_after_ends_with_a_deletion(host):
         # Names alone, as earlier releases stored them.
         await parts.inventory.save(record("web", after=("db",), near=("db",), away_from=("far",)))
     async with host.running() as parts:
-        await parts.machines.edit(EditVm(vm="db", name="postgres"))
+        await parts.vms.edit(EditVm(vm="db", name="postgres"))
         await parts.inventory.save(record("db"))
-        await parts.inventory.follow_names({"1": "far"})
-        await parts.inventory.follow_names({"1": "further", "2": "far"})
+        await parts.inventory.refresh_references({"1": "far"})
+        await parts.inventory.refresh_references({"1": "further", "2": "far"})
     async with host.running() as parts:
         web = state(parts, "web")
         assert (web["after"], web["near"], web["away_from"]) == (
@@ -72,7 +77,7 @@ async def test_references_follow_a_rename_and_after_ends_with_a_deletion(host):
             ["postgres"],
             ["further"],
         )
-        await ended(parts, await parts.machines.delete(DeleteVm(vm="postgres"), "t"))
+        await ended(parts, await parts.vms.delete(DeleteVm(vm="postgres"), "t"))
         assert state(parts, "web")["after"] == []
 
 
@@ -80,10 +85,10 @@ async def test_concurrent_changes_all_stay_and_none_revives_a_deleted_vm(host):
     async with host.running() as parts:
         vm = await parts.inventory.save(record("web"))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(parts.machines.edit, EditVm(vm="web", cpus=2))
-            nursery.start_soon(parts.machines.edit, EditVm(vm=vm.id, name="www"))
+            nursery.start_soon(parts.vms.edit, EditVm(vm="web", cpus=2))
+            nursery.start_soon(parts.vms.edit, EditVm(vm=vm.id, name="www"))
             nursery.start_soon(lambda: parts.inventory.update(vm.id, autostart="never"))
-        now = parts.inventory.machine(vm.id)
+        now = parts.inventory.find_vm(vm.id)
         assert (now.cpus, now.name, now.autostart) == (2, "www", "never")
         await parts.inventory.drop(vm.id)
         with pytest.raises(VmNotFoundError):
@@ -107,9 +112,9 @@ async def test_every_way_in_passes_the_same_checks(host):
                     await parts.admission.admit(shared, purpose, runs=True)
             # A VM that has its name already keeps it, also beside a duplicate.
             gives_name = purpose in (Purpose.CREATE, Purpose.CLONE, Purpose.IMPORT)
-            refusals = await parts.admission.review(record("TAKEN", pool="shared"), purpose)
+            refusals = await parts.admission.dry_run(record("TAKEN", pool="shared"), purpose)
             assert [type(one) for one in refusals.values()] == [VmConflictError] * gives_name
-        found = await parts.admission.review(
+        found = await parts.admission.dry_run(
             bridged.model_copy(update={"memory_bytes": 2**47}), Purpose.MIGRATE
         )
         assert sorted(error.code for error in found.values()) == ["vm.capacity", "vm.invalid"]
@@ -126,7 +131,7 @@ async def test_a_creation_is_checked_again_when_its_task_runs(host):
         await parts.admission.cordon("")
         task = await parts.provisioner.create(record("web"), start=False, caller="t")
         assert (await failure(parts, task))["code"] == "vm.conflict"
-        assert not parts.machines.has("web")
+        assert not parts.vms.has("web")
 
 
 async def test_a_vm_on_a_bridge_publishes_no_port(host):
@@ -136,12 +141,12 @@ async def test_a_vm_on_a_bridge_publishes_no_port(host):
     async with host.running(bridges=("lo",)) as parts:
         request = CreateVm(name="new", disk_bytes=MIB, bridge="lo", publish=[port])
         with pytest.raises(VmInvalidError, match="cannot publish"):
-            await parts.machines.create(request, "t")
+            await parts.vms.create(request, "t")
         await parts.inventory.save(record("old", nics=(nic,)))
-        assert (await parts.machines.edit(EditVm(vm="old", cpus=2)))["publish"] == []
+        assert (await parts.vms.edit(EditVm(vm="old", cpus=2)))["publish"] == []
         with pytest.raises(VmInvalidError, match="cannot publish"):
             other = PublishedPort(host_port=28081, guest_port=80)
-            await parts.machines.edit(EditVm(vm="old", publish=[other]))
+            await parts.vms.edit(EditVm(vm="old", publish=[other]))
 
 
 async def test_a_record_of_a_later_release_is_neither_run_nor_stripped(host):
@@ -153,11 +158,11 @@ async def test_a_record_of_a_later_release_is_neither_run_nor_stripped(host):
             await parts.records.apply(Put("machine", one["id"], one["name"], json.dumps(one)))
     async with host.running() as parts:
         with pytest.raises(VmUnavailableError):
-            await parts.machines.edit(EditVm(vm="web", cpus=2))
+            await parts.vms.edit(EditVm(vm="web", cpus=2))
         with pytest.raises(VmUnavailableError):
             await parts.inventory.update(vm.id, cpus=2)
         with pytest.raises(VmUnavailableError):
-            await parts.power.start(parts.inventory.machine("web"))
+            await parts.power.start(parts.inventory.find_vm("web"))
         await parts.inventory.update(vm.id, wanted="stopped")
         stored = {one["name"]: one for one in map(json.loads, await parts.records.load("machine"))}
         assert stored == {"web": later | {"wanted": "stopped"}, "odd": odd}
@@ -169,16 +174,16 @@ async def test_a_node_of_the_first_release_gets_only_what_it_knows():
     board.node("old")
     serve_spec_version(board.node("new"))
     protected = record("web", protect=True)
-    await check_node_holds(sender, Node("old", "old"), record("web"), "cannot migrate web")
-    await check_node_holds(sender, Node("new", "new"), protected, "cannot migrate web")
+    await check_spec_supported(sender, Node("old", "old"), record("web"), "cannot migrate web")
+    await check_spec_supported(sender, Node("new", "new"), protected, "cannot migrate web")
     with pytest.raises(VmUnavailableError, match="cannot migrate web"):
-        await check_node_holds(sender, Node("old", "old"), protected, "cannot migrate web")
+        await check_spec_supported(sender, Node("old", "old"), protected, "cannot migrate web")
 
 
 async def test_placement_avoids_a_node_that_is_too_old():
     room = {"memory_limit_bytes": 2**34, "cpus": 8, "cpus_limit": 8}
     old, new = HostStatus("a", "a", "", **room), HostStatus("b", "b", "", spec_version=2, **room)
-    hosts = await fleet([host_of(old, ()), host_of(new, ())], 1.0)
+    hosts = await build_fleet([host_of(old, ()), host_of(new, ())], 1.0)
     for protect, excluded in ((False, []), (True, ["a"])):
         vm = record("web", protect=protect)
         for need in (need_of(vm, new, runs=True), need_of_listed(vm.model_dump(mode="json"))):
@@ -189,10 +194,10 @@ async def test_placement_avoids_a_node_that_is_too_old():
 async def test_two_starts_at_once_do_not_get_the_same_memory(host):
     async with host.running() as parts:
         names = [(await create(parts, name, start=False)).name for name in "ab"]
-        parts.admission.memory_limit = 100 * MIB
-        await parts.hypervisor.facts()
-        tasks = [await parts.machines.start(OfVm(vm=name), "t") for name in names]
-        errors = [(await parts.tasks.ended(task.id)).error for task in tasks]
+        parts.admission.memory_limit_bytes = 100 * MIB
+        await parts.hypervisor.capabilities()
+        tasks = [await parts.vms.start(OfVm(vm=name), "t") for name in names]
+        errors = [(await parts.tasks.wait_ended(task.id)).error for task in tasks]
         assert [error["code"] for error in errors if error] == ["vm.capacity"]
 
 
@@ -208,8 +213,8 @@ async def test_an_edit_ejects_at_once_and_says_what_waits_for_a_restart(host, tm
             return [one for one in await guest.execute("query-block") if "inserted" in one]
 
         before = len(await inserted())
-        view = await parts.machines.edit(EditVm(vm="web", eject=True, protect=True))
+        view = await parts.vms.edit(EditVm(vm="web", eject=True, protect=True))
         assert len(await inserted()) == before - 1
         assert [disk["kind"] for disk in view["disks"]] == ["disk"]
         assert not view["restart_needed"]
-        assert (await parts.machines.edit(EditVm(vm="web", cpus=2)))["restart_needed"]
+        assert (await parts.vms.edit(EditVm(vm="web", cpus=2)))["restart_needed"]

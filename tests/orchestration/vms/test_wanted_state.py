@@ -9,11 +9,11 @@ import trio
 
 from novacron.database.host_records import Put
 from novacron.orchestration.requests import DeleteVm, OfVm, RestartVm, StopVm
-from novacron.orchestration.tasks.record import TaskArguments
 from novacron.orchestration.vms.power_commands import StartTask
+from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError
 from novacron.vm.qemu.guest import Guest
-from tests.orchestration.hosts import bring, create, ended, state, until
+from tests.orchestration.qemu_host import bring, create, ended, state, until
 
 SUSPENDING_BOOT_SECTOR = bytes.fromhex("b07ee670e4713c5a740fb07ee670b05ae671ba0406b80024eff4ebfd")
 """Enters S3 once, and halts after the wake-up."""
@@ -52,7 +52,7 @@ def slow_down_launches(parts, monkeypatch):
 
 
 async def stop(parts, **options):
-    return await parts.machines.stop(StopVm(vm="web", **options), "test")
+    return await parts.vms.stop(StopVm(vm="web", **options), "test")
 
 
 def power_state(parts):
@@ -65,12 +65,12 @@ async def test_a_forced_stop_ends_earlier_power_tasks_and_a_later_start_wins(hos
         pid = state(parts, "web")["pid"]
         tasks = [
             await stop(parts, timeout=3600),
-            await parts.machines.start(OfVm(vm="web"), "test"),
-            await parts.machines.restart(RestartVm(vm="web"), "test"),
+            await parts.vms.start(OfVm(vm="web"), "test"),
+            await parts.vms.restart(RestartVm(vm="web"), "test"),
             await stop(parts, force=True),
-            await parts.machines.start(OfVm(vm="web"), "test"),
+            await parts.vms.start(OfVm(vm="web"), "test"),
         ]
-        states = [(await parts.tasks.ended(task.id)).state for task in tasks]
+        states = [(await parts.tasks.wait_ended(task.id)).state for task in tasks]
         assert states == ["done", "cancelled", "cancelled", "done", "done"]
         assert power_state(parts) == ("running", "running")
         assert state(parts, "web")["pid"] != pid
@@ -99,10 +99,10 @@ async def test_a_forced_stop_during_a_launch_leaves_no_qemu(host, monkeypatch):
     async with host.running() as parts:
         vm = await create(parts, "web", start=False)
         launching = slow_down_launches(parts, monkeypatch)
-        start = await parts.machines.start(OfVm(vm="web"), "test")
+        start = await parts.vms.start(OfVm(vm="web"), "test")
         await launching.wait()
         await ended(parts, await stop(parts, force=True))
-        assert (await parts.tasks.ended(start.id)).error is None
+        assert (await parts.tasks.wait_ended(start.id)).error is None
         assert power_state(parts) == ("stopped", "stopped")
         assert await parts.hypervisor.find_own(vm.id) is None
 
@@ -112,12 +112,12 @@ async def test_forced_restart_and_delete_do_not_wait_for_a_graceful_stop(host):
         await create(parts, "web")
         with trio.fail_after(90):
             await stop(parts, timeout=3600)
-            restart = await parts.machines.restart(RestartVm(vm="web", force=True), "test")
+            restart = await parts.vms.restart(RestartVm(vm="web", force=True), "test")
             await ended(parts, restart)
             assert power_state(parts) == ("running", "running")
             await stop(parts, timeout=3600)
-            await ended(parts, await parts.machines.delete(DeleteVm(vm="web", force=True), "test"))
-        assert not parts.machines.list()
+            await ended(parts, await parts.vms.delete(DeleteVm(vm="web", force=True), "test"))
+        assert not parts.vms.list()
 
 
 async def test_a_graceful_stop_asks_again(host, monkeypatch):
@@ -129,7 +129,7 @@ async def test_a_graceful_stop_asks_again(host, monkeypatch):
             await guest.execute("quit")
 
     monkeypatch.setattr("novacron.orchestration.vms.power.PRESS_INTERVAL_SECONDS", 0.05)
-    monkeypatch.setattr(Guest, "ask_to_shut_down", heed_the_third)
+    monkeypatch.setattr(Guest, "request_shutdown", heed_the_third)
     async with host.running() as parts:
         await create(parts, "web")
         await ended(parts, await stop(parts))
@@ -191,7 +191,7 @@ async def test_resume_wakes_a_suspended_guest(host, tmp_path):
         vm = await create(parts, "web", image="nap")
         await until(lambda: state(parts, "web")["state"] == "paused")
         assert "suspended" in state(parts, "web")["why"]
-        await parts.machines.resume(OfVm(vm="web"))
+        await parts.vms.resume(OfVm(vm="web"))
         assert (await parts.power.guests[vm.id].execute("query-status"))["running"]
 
 
@@ -206,8 +206,8 @@ async def test_the_clock_is_set_after_a_pause_although_the_agent_refuses_at_firs
                 raise VmConflictError("the agent is frozen")
 
         parts.power.guests[vm.id].agent.set_clock = set_clock
-        await parts.machines.pause(OfVm(vm="web"))
-        await parts.machines.resume(OfVm(vm="web"))
+        await parts.vms.pause(OfVm(vm="web"))
+        await parts.vms.resume(OfVm(vm="web"))
         await until(lambda: len(attempts) == 2)
 
 
@@ -215,7 +215,7 @@ async def test_the_clock_is_set_after_a_pause_although_the_agent_refuses_at_firs
     ("answer", "restarted"), [({"status": "internal-error"}, True), (7, False)]
 )
 async def test_an_odd_status_concerns_only_its_vm(host, monkeypatch, answer, restarted):
-    monkeypatch.setattr("novacron.vm.qemu.guest.BEAT", 0.05)
+    monkeypatch.setattr("novacron.vm.qemu.guest.HEARTBEAT_SECONDS", 0.05)
     async with host.running() as parts:
         vm = await create(parts, "web")
         guest = parts.power.guests[vm.id]
@@ -250,9 +250,9 @@ async def test_a_cancelled_launch_leaves_the_state_that_was_wanted(host, monkeyp
 
         monkeypatch.setattr(parts.hypervisor, "start", hang_once)
         if wanted == "running":
-            task = await parts.machines.restart(RestartVm(vm="web", force=True), "test")
+            task = await parts.vms.restart(RestartVm(vm="web", force=True), "test")
         else:
-            task = await parts.machines.start(OfVm(vm="web"), "test")
+            task = await parts.vms.start(OfVm(vm="web"), "test")
         await launched.wait()
         assert (await parts.tasks.cancel(task.id))["state"] == "cancelled"
         await until(lambda: not parts.tasks.busy(vm.id))

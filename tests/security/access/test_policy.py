@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from novacron.security import Principal, Role
 from novacron.security.access.policy import RULES, Rule, decide
-from novacron.security.access.resources import KINDS, is_narrowed, matches
+from novacron.security.access.resources import KINDS, is_restricted, matches
 
 # Join tokens are on no ladder either: one action is theirs, and theirs alone.
 ROLES = st.sampled_from(list(Role))
@@ -76,7 +76,7 @@ def test_a_narrowed_caller_touches_only_its_own(
         assert rule.role is Role.VIEWER
     for resource in resources or ():
         kind = resource.partition(":")[0]
-        if kind in rule.resources and is_narrowed(patterns, kind):
+        if kind in rule.resources and is_restricted(patterns, kind):
             assert any(matches(pattern, resource) for pattern in patterns)
 
 

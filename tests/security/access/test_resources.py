@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.security.access.resources import (
-    EVERYTHING,
-    MOST_PATTERNS,
+    MAX_PATTERNS,
+    UNRESTRICTED,
     check_patterns,
     directory,
-    is_narrowed,
+    is_restricted,
     matches,
 )
 from novacron.security.errors import TokenInvalidError
@@ -24,8 +24,8 @@ def test_patterns_are_kept_sorted_once_and_by_their_plain_path() -> None:
 
 
 def test_everything_beside_something_is_everything() -> None:
-    assert check_patterns(["tenant:a", "*"]) == EVERYTHING
-    assert not is_narrowed(EVERYTHING)
+    assert check_patterns(["tenant:a", "*"]) == UNRESTRICTED
+    assert not is_restricted(UNRESTRICTED)
 
 
 @pytest.mark.parametrize(
@@ -52,8 +52,8 @@ def test_what_names_nothing_is_refused_with_the_reason(pattern: str, why: str) -
 def test_a_token_is_narrowed_to_something_and_not_to_too_much() -> None:
     with pytest.raises(TokenInvalidError, match="nothing"):
         check_patterns([])
-    with pytest.raises(TokenInvalidError, match=f"{MOST_PATTERNS} at most"):
-        check_patterns(f"tenant:{number}" for number in range(MOST_PATTERNS + 1))
+    with pytest.raises(TokenInvalidError, match=f"{MAX_PATTERNS} at most"):
+        check_patterns(f"tenant:{number}" for number in range(MAX_PATTERNS + 1))
 
 
 @pytest.mark.parametrize(

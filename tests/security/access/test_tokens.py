@@ -73,7 +73,7 @@ def test_only_a_hash_is_stored(tmp_path: Path) -> None:
     assert created.secret not in stored
     assert created.secret.split("_", 2)[2] not in stored
     shown = (
-        f"{created!r} {all_tokens!r} {all_tokens.list()} {list(all_tokens._known[0].values())!r}"
+        f"{created!r} {all_tokens!r} {all_tokens.list()} {list(all_tokens._cache[0].values())!r}"
     )
     assert created.secret.split("_", 2)[2] not in shown
     assert created.secret not in mask(f"Authorization: Bearer {created.secret}")
@@ -223,7 +223,7 @@ def test_a_token_that_makes_no_sense_is_refused(
 
 
 def test_there_is_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tokens, "TOKEN_LIMIT", 3)
+    monkeypatch.setattr(tokens, "MAX_TOKENS", 3)
     all_tokens = opened(prepared(tmp_path))
     first = all_tokens.create_blocking("a", "viewer")
     all_tokens.create_blocking("b", "viewer")

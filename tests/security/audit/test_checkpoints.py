@@ -17,7 +17,7 @@ from novacron.security.audit.checkpoints import (
     AuditCheckpoint,
     read_anchors,
     read_anchors_file,
-    stored_hash,
+    read_record_hash,
 )
 from novacron.security.audit.head import AuditHead
 from novacron.security.audit.log import AuditLog
@@ -202,15 +202,15 @@ def test_many_that_do_not_fit_are_told_in_a_few_lines(directory: DataDirectory) 
 
 def test_the_hash_of_a_record_is_found_in_whichever_file_it_is(directory: DataDirectory) -> None:
     for record in records(directory):
-        assert stored_hash(directory.audit, record["seq"]) == record["hash"]
-    assert stored_hash(directory.audit, RECORDS + 1) == ""
-    assert stored_hash(directory.audit, 0) is None
+        assert read_record_hash(directory.audit, record["seq"]) == record["hash"]
+    assert read_record_hash(directory.audit, RECORDS + 1) == ""
+    assert read_record_hash(directory.audit, 0) is None
     path = sorted(directory.audit.glob("*.jsonl"))[0]
     path.write_bytes(path.read_bytes().replace(b"thing 0", b"nothing"))
-    assert stored_hash(directory.audit, 1) == ""
+    assert read_record_hash(directory.audit, 1) == ""
     second = json.loads(path.read_bytes().splitlines()[1])
     path.write_bytes(path.read_bytes() + b"no record\n")
-    assert stored_hash(directory.audit, 2) == second["hash"]
+    assert read_record_hash(directory.audit, 2) == second["hash"]
 
 
 def test_a_list_of_anchors_is_read_as_it_was_written(

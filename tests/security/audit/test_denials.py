@@ -13,7 +13,13 @@ from hypothesis import strategies as st
 
 from novacron.data_directory import DataDirectory
 from novacron.security.audit import denials as audit_denials
-from novacron.security.audit.denials import IN_ALL, NAMED, PER_SOURCE, WINDOW, DenialBudget
+from novacron.security.audit.denials import (
+    MAX_NAMED_SOURCES,
+    MAX_PER_SOURCE,
+    MAX_PER_WINDOW,
+    WINDOW_SECONDS,
+    DenialBudget,
+)
 from novacron.security.audit.log import AuditLog
 from novacron.security.errors import AuditUnavailableError
 from tests.security.stand_ins import prepared, verified
@@ -30,30 +36,30 @@ def records(log: AuditLog) -> list[dict[str, Any]]:
 def test_a_source_that_errs_now_and_then_is_recorded_in_full() -> None:
     budget = DenialBudget()
     for turn in range(5):
-        assert all(budget.admit("192.0.2.1", turn * WINDOW) for _ in range(PER_SOURCE))
-    assert budget.left_out == 0
+        assert all(budget.admit("192.0.2.1", turn * WINDOW_SECONDS) for _ in range(MAX_PER_SOURCE))
+    assert budget.suppressed == 0
 
 
 def test_one_that_floods_is_counted_and_others_are_still_recorded() -> None:
     budget = DenialBudget()
-    assert [budget.admit("192.0.2.1:4711", 0.0) for _ in range(1000)].count(True) == PER_SOURCE
+    assert [budget.admit("192.0.2.1:4711", 0.0) for _ in range(1000)].count(True) == MAX_PER_SOURCE
     assert budget.admit("192.0.2.2", 1.0)
-    assert not budget.due(1.0)
-    assert budget.due(WINDOW)
-    summary = budget.take()
-    assert summary["denials"] == 1000 - PER_SOURCE
-    assert summary["sources"] == {"192.0.2.1": 1000 - PER_SOURCE}
-    assert not budget.due(2 * WINDOW)
+    assert not budget.is_summary_due(1.0)
+    assert budget.is_summary_due(WINDOW_SECONDS)
+    summary = budget.pop_summary()
+    assert summary["denials"] == 1000 - MAX_PER_SOURCE
+    assert summary["sources"] == {"192.0.2.1": 1000 - MAX_PER_SOURCE}
+    assert not budget.is_summary_due(2 * WINDOW_SECONDS)
 
 
 def test_ports_do_not_make_a_source_new() -> None:
     budget = DenialBudget()
     for source in ("192.0.2.1:{}", "[2001:db8::1]:{}"):
         admitted = [budget.admit(source.format(port), 0.0) for port in range(1, 100)]
-        assert admitted.count(True) == PER_SOURCE
+        assert admitted.count(True) == MAX_PER_SOURCE
 
 
-@given(st.lists(st.tuples(st.integers(0, 400), st.floats(0, 3 * WINDOW)), max_size=600))
+@given(st.lists(st.tuples(st.integers(0, 400), st.floats(0, 3 * WINDOW_SECONDS)), max_size=600))
 def test_nothing_is_lost_and_no_window_holds_more_than_its_budget(
     denials: list[tuple[int, float]],
 ) -> None:
@@ -62,15 +68,15 @@ def test_nothing_is_lost_and_no_window_holds_more_than_its_budget(
     summaries = []
     windows: dict[float, int] = {}
     for source, now in sorted(denials, key=lambda denial: denial[1]):
-        if budget.due(now):
-            summaries.append(budget.take())
+        if budget.is_summary_due(now):
+            summaries.append(budget.pop_summary())
         if budget.admit(f"host-{source}", now):
             recorded += 1
             windows[budget._started] = windows.get(budget._started, 0) + 1
-    summaries.append(budget.take())
+    summaries.append(budget.pop_summary())
     assert recorded + sum(summary["denials"] for summary in summaries) == len(denials)
-    assert all(count <= IN_ALL for count in windows.values())
-    assert all(len(summary["sources"]) <= NAMED for summary in summaries)
+    assert all(count <= MAX_PER_WINDOW for count in windows.values())
+    assert all(len(summary["sources"]) <= MAX_NAMED_SOURCES for summary in summaries)
 
 
 async def test_a_flood_makes_few_records_and_one_with_the_count(
@@ -81,12 +87,12 @@ async def test_a_flood_makes_few_records_and_one_with_the_count(
     with trio.fail_after(120):
         for number in range(500):
             await log.append_denied("api.call", "anonymous", "/x", "192.0.2.1", {"n": number})
-        assert len(records(log)) == PER_SOURCE
-        monkeypatch.setattr(audit_denials, "WINDOW", 0.0)
+        assert len(records(log)) == MAX_PER_SOURCE
+        monkeypatch.setattr(audit_denials, "WINDOW_SECONDS", 0.0)
         await log.flush_denials()
     (*_, last) = records(log)
     assert (last["action"], last["outcome"]) == ("audit.denials", "denied")
-    assert last["details"]["denials"] == 500 - PER_SOURCE
+    assert last["details"]["denials"] == 500 - MAX_PER_SOURCE
     assert verified(log).ok
     log.close_blocking()
 
@@ -99,7 +105,7 @@ async def test_a_count_that_cannot_be_recorded_is_kept(
     log.open_blocking()
     for _ in range(50):
         await log.append_denied("api.call", "anonymous", "/x", "192.0.2.1")
-    monkeypatch.setattr(audit_denials, "WINDOW", 0.0)
+    monkeypatch.setattr(audit_denials, "WINDOW_SECONDS", 0.0)
     log.close_blocking()
     away = directory.audit.with_name("away")
     directory.audit.rename(away)
@@ -107,5 +113,5 @@ async def test_a_count_that_cannot_be_recorded_is_kept(
         await log.flush_denials()
     away.rename(directory.audit)
     log.flush_denials_blocking()
-    assert records(log)[-1]["details"]["denials"] == 50 - PER_SOURCE
+    assert records(log)[-1]["details"]["denials"] == 50 - MAX_PER_SOURCE
     log.close_blocking()

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from novacron.security.audit.export import COLUMNS, Selection, header, is_csv, line_of_row, render
+from novacron.security.audit.export import COLUMNS, Selection, header, is_csv, render, row_to_line
 from novacron.security.audit.record import GENESIS, Entry, parse, seal
 from novacron.security.audit.verification import verify
 
@@ -57,8 +57,8 @@ def test_a_row_of_csv_gives_the_line_back(target: str, actor: str, details: dict
     made, _ = line(target=target, actor=actor, details=details)
     text = render(json.loads(made), made, "csv", "1")
     (row,) = csv.reader(io.StringIO(text, newline=""))
-    assert line_of_row(row) == made
-    assert parse(line_of_row(row))["target"] == json.loads(made)["target"]
+    assert row_to_line(row) == made
+    assert parse(row_to_line(row))["target"] == json.loads(made)["target"]
 
 
 @pytest.mark.parametrize(
@@ -73,9 +73,9 @@ def test_a_row_of_csv_gives_the_line_back(target: str, actor: str, details: dict
 def test_a_row_that_reads_otherwise_than_it_hashes_gives_no_line(column: str, other: str) -> None:
     made, _ = line(details={"who": "me"})
     (row,) = csv.reader(io.StringIO(render(json.loads(made), made, "csv", "1"), newline=""))
-    assert line_of_row(row) == made
+    assert row_to_line(row) == made
     row[COLUMNS.index(column)] = other
-    assert line_of_row(row) == b""
+    assert row_to_line(row) == b""
 
 
 def test_what_is_no_unicode_is_recorded_so_that_it_can_be_exported() -> None:
@@ -86,7 +86,7 @@ def test_what_is_no_unicode_is_recorded_so_that_it_can_be_exported() -> None:
 
 @pytest.mark.parametrize("row", [[], ["x"] * 10, ["1"] * 9, ["1"] * 7 + ["{"] + ["1"] * 2])
 def test_a_row_that_is_none_gives_no_line(row: list[str]) -> None:
-    assert line_of_row(row) == b""
+    assert row_to_line(row) == b""
 
 
 @pytest.mark.parametrize("format", ["jsonl", "csv"])
@@ -193,10 +193,10 @@ def test_a_log_that_was_touched_wakes_somebody() -> None:
 )
 def test_a_selection_takes_what_fits_all_of_it(selection: Selection, expected: bool) -> None:
     made, _ = line()
-    assert selection.takes(json.loads(made)) is expected
+    assert selection.matches(json.loads(made)) is expected
 
 
 def test_a_time_that_cannot_be_read_fits_no_bound() -> None:
     record = json.loads(line()[0]) | {"time": "yesterday"}
-    assert Selection().takes(record)
-    assert not Selection(since=0.0).takes(record)
+    assert Selection().matches(record)
+    assert not Selection(since=0.0).matches(record)

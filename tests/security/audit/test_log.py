@@ -369,9 +369,11 @@ def test_a_log_that_cannot_be_opened_stops_the_boot_or_is_said(
 async def test_a_disk_that_hangs_does_not_fill_the_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "PENDING_LIMIT", 3)
+    monkeypatch.setattr(module, "MAX_PENDING_RECORDS", 3)
     log = opened(prepared(tmp_path))
-    log._waiting.extend(module._Pending(log._entry("a", "b", "", "", "", None)) for _ in range(3))
+    log._waiting.extend(
+        module._PendingRecord(log._build_entry("a", "b", "", "", "", None)) for _ in range(3)
+    )
     with pytest.raises(AuditUnavailableError, match="3 records wait for the disk"):
         await log.append("a", "me")
 

@@ -14,7 +14,7 @@ from novacron.security.audit.log import AuditLog
 @pytest.fixture
 def directory(data_directory, monkeypatch) -> Path:
     """Twenty records in several files, which are read in blocks shorter than a line."""
-    monkeypatch.setattr(pages, "BLOCK", 170)
+    monkeypatch.setattr(pages, "BLOCK_BYTES", 170)
     data_directory.audit.mkdir()
     data_directory.secrets.mkdir()
     log = AuditLog(data_directory, max_bytes=2000)
@@ -31,7 +31,7 @@ def directory(data_directory, monkeypatch) -> Path:
 
 
 def paged(directory: Path, search: str, before: int | None = None) -> list[list[int]]:
-    page = pages.newest(directory, before, 10, search)
+    page = pages.read_page(directory, before, 10, search)
     older = paged(directory, search, page["next"]) if page["next"] else []
     return [[record["seq"] for record in page["records"]], *older]
 
@@ -41,14 +41,14 @@ def test_pages_hold_every_record_once(directory: Path) -> None:
 
 
 def test_a_long_search_goes_on_where_it_stopped(directory: Path, monkeypatch) -> None:
-    monkeypatch.setattr(pages, "SEARCHED", 5)
+    monkeypatch.setattr(pages, "MAX_SCANNED_RECORDS", 5)
     assert paged(directory, "START zürich") == [[18], [], [9], []]
 
 
 def test_a_changed_record_is_counted_and_one_on_its_way_is_not(directory: Path) -> None:
     last = audit_files(directory)[-1]
     last.write_bytes(last.read_bytes().replace(b"system", b"nobody", 1) + b'{"action":')
-    page = pages.newest(directory, None, 100, "")
+    page = pages.read_page(directory, None, 100, "")
     assert (len(page["records"]), page["damaged"]) == (19, 1)
 
 

@@ -107,7 +107,7 @@ def test_files_go_when_their_last_record_is_older_than_they_are_kept(
 def test_many_files_go_in_several_turns(
     directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(audit_retention, "MOST_AT_ONCE", 2)
+    monkeypatch.setattr(audit_retention, "MAX_FILES_PER_PRUNE", 2)
     fill(opened(directory), 40)
     log = opened(directory, keep_files=2)
     while len(audit_files(directory.audit)) > 3:
@@ -209,13 +209,13 @@ def test_a_verification_beside_a_removal_is_right(
 
     fill(opened(directory), 40)
     log = opened(directory, keep_files=2)
-    look = audit_verification._files
+    look = audit_verification._files_to_verify
     turns = iter([True])
 
     def look_then_lose(path: Path) -> list[Path]:
         found = look(path)
         if next(turns, False):
-            monkeypatch.setattr(audit_verification, "held", no_lock)
+            monkeypatch.setattr(audit_verification, "file_lock", no_lock)
             log.prune_blocking()
         return found
 
@@ -225,6 +225,6 @@ def test_a_verification_beside_a_removal_is_right(
     def no_lock(path: Path) -> Any:
         yield
 
-    monkeypatch.setattr(audit_verification, "held", no_lock)
-    monkeypatch.setattr(audit_verification, "_files", look_then_lose)
+    monkeypatch.setattr(audit_verification, "file_lock", no_lock)
+    monkeypatch.setattr(audit_verification, "_files_to_verify", look_then_lose)
     assert check(directory).ok

@@ -14,7 +14,7 @@ from novacron.data_directory import DataDirectory
 from novacron.security.audit import log as module
 from novacron.security.audit.log import AuditLog
 from novacron.security.errors import AuditUnavailableError
-from novacron.security.storage import held
+from novacron.security.storage import file_lock
 from tests.security.stand_ins import prepared, verified
 
 pytestmark = pytest.mark.slow
@@ -83,12 +83,12 @@ async def test_a_process_that_keeps_the_lock_is_met_as_a_disk_that_refuses(
 ) -> None:
     # A command that was stopped (Ctrl-Z) in the middle of its own record, for example.
     directory = prepared(tmp_path)
-    monkeypatch.setattr(module, "held", lambda path: held(path, patience=0.01))
+    monkeypatch.setattr(module, "file_lock", lambda path: file_lock(path, timeout_seconds=0.01))
     with trio.fail_after(DEADLINE):
         log, strict = AuditLog(directory, on_failure="continue"), AuditLog(directory)
         log.open_blocking()
         strict.open_blocking()
-        with held(directory.audit / "lock"):
+        with file_lock(directory.audit / "lock"):
             await log.append("test.action", "lost")
             assert "another process has held it" in log.failure
             with pytest.raises(AuditUnavailableError, match="another process has held it"):

@@ -16,7 +16,7 @@ from novacron.data_directory import DataDirectory
 from novacron.security import storage
 from novacron.security.errors import KeyringError, SecretReferenceError, StorageFailedError
 from novacron.security.keys import keyring
-from novacron.security.keys.keyring import MESSAGE_BLOCK, MESSAGE_LIMIT, Keyring
+from novacron.security.keys.keyring import MAX_MESSAGES_PER_KEY, MESSAGES_PER_BLOCK, Keyring
 from tests.security.stand_ins import prepared
 
 DAY = 86400.0
@@ -107,8 +107,8 @@ def test_a_data_key_is_replaced_when_it_is_old_enough_and_not_before(tmp_path: P
 def test_a_key_that_has_sealed_all_the_messages_it_may_is_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keyring, "MESSAGE_BLOCK", 4)
-    monkeypatch.setattr(keyring, "MESSAGE_LIMIT", 8)
+    monkeypatch.setattr(keyring, "MESSAGES_PER_BLOCK", 4)
+    monkeypatch.setattr(keyring, "MAX_MESSAGES_PER_KEY", 8)
     ring = opened(prepared(tmp_path))
     ids = [ring.encrypt(b"", b"")[1:9] for _ in range(20)]
     counts = [ids.count(id) for id in dict.fromkeys(ids)]
@@ -120,14 +120,14 @@ def test_a_restart_never_uses_messages_that_were_reserved_before(tmp_path: Path)
     for boots in range(1, 4):
         ring = opened(directory)
         ring.encrypt(b"", b"")
-        assert ring.status()["keys"][0]["messages_reserved"] == boots * MESSAGE_BLOCK
-    assert MESSAGE_LIMIT == 2**32
+        assert ring.status()["keys"][0]["messages_reserved"] == boots * MESSAGES_PER_BLOCK
+    assert MAX_MESSAGES_PER_KEY == 2**32
 
 
 def test_the_messages_of_a_first_boot_are_reserved_with_its_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keyring, "MESSAGE_BLOCK", 3)
+    monkeypatch.setattr(keyring, "MESSAGES_PER_BLOCK", 3)
     ring = opened(prepared(tmp_path))
     first = ring.path.read_bytes()
     for _ in range(3):
@@ -182,7 +182,7 @@ def test_a_master_rotation_that_is_cut_short_is_finished_or_forgotten(
     if cut == "before the keyring":
         monkeypatch.setattr(ring, "_write", die)
     else:
-        monkeypatch.setattr(ring._source, "adopt_next", die)
+        monkeypatch.setattr(ring._source, "promote_next", die)
     with pytest.raises(Killed):
         ring.rotate_master()
     assert (directory.secrets / "master.key.next").exists()
@@ -279,7 +279,7 @@ def test_a_keyring_changed_by_somebody_without_the_master_key_is_not_trusted(
     directory = prepared(tmp_path)
     ring = opened(directory)
     body = documents.decode(ring.path.read_bytes())
-    body["keys"][0]["created"] = documents.to_text(4_000_000_000)
+    body["keys"][0]["created"] = documents.format_time(4_000_000_000)
     ring.path.write_bytes(documents.encode(body))
     with pytest.raises(KeyringError, match="without the master key has changed it"):
         Keyring(directory).open()

@@ -15,7 +15,7 @@ import pytest
 
 from bench.servers.softhsm import SoftHsm
 from novacron import documents
-from novacron.security.errors import KeyModuleAwayError, KeyringError
+from novacron.security.errors import KeyModuleUnavailableError, KeyringError
 from novacron.security.keys.keyring import Keyring
 from novacron.security.keys.master import ModuleOptions
 from novacron.security.keys.master_source import KeyReference
@@ -32,7 +32,7 @@ def token(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[SoftHsm, ModuleOpti
         for name, value in hsm.environment.items():
             monkeypatch.setenv(name, value)
         options = ModuleOptions(hsm.settings["pkcs11_module"], hsm.settings["pkcs11_pin"], 20.0)
-        KeyReference(hsm.reference, options).make()
+        KeyReference(hsm.reference, options).create()
         yield hsm, options
 
 
@@ -107,12 +107,12 @@ def test_the_running_node_needs_neither_master_key_while_one_replaces_the_other(
         assert running.decrypt(sealed, b"c") == b"x"
         running.rotate()
         assert running.decrypt(running.encrypt(b"y", b"c"), b"c") == b"y"
-        with pytest.raises(KeyModuleAwayError):
-            running.take_over(hsm.reference, options)
+        with pytest.raises(KeyModuleUnavailableError):
+            running.switch_master_key(hsm.reference, options)
         assert running.status()["master_key"] == f"file:{tmp_path / 'secrets/master.key'}"
         assert running.decrypt(running.encrypt(b"z", b"c"), b"c") == b"z"
         hsm.insert()
-        running.take_over(hsm.reference, options)
+        running.switch_master_key(hsm.reference, options)
         assert running.status()["opened_by"] == [hsm.reference]
         later = opened(tmp_path, hsm.reference, options)
         assert later.decrypt(sealed, b"c") == b"x"
@@ -121,10 +121,10 @@ def test_the_running_node_needs_neither_master_key_while_one_replaces_the_other(
 def test_the_old_master_key_and_an_old_copy_of_the_file_open_nothing_new(tmp_path: Path) -> None:
     """Whoever stole both before the rotation has the ring key of then. It is another one now."""
     ring = opened(tmp_path)
-    stolen = ring._opened()
+    stolen = ring._require_ring_key()
     other = key_file(tmp_path / "other.key")
     ring.rotate_master(other)
-    ring.take_over(other)
+    ring.switch_master_key(other)
     ring.rotate()
     for key in ring._keys.values():
         with pytest.raises(ValueError, match="does not open"):
@@ -140,8 +140,8 @@ def test_a_rotation_nobody_took_over_is_replaced_by_the_next(tmp_path: Path) -> 
         opened(tmp_path / "node", first)
     assert ring.status()["opened_by"][1] == second
     with pytest.raises(KeyringError, match="is none that opens the keyring"):
-        ring.take_over(first)
-    ring.take_over(second)
+        ring.switch_master_key(first)
+    ring.switch_master_key(second)
     assert opened(tmp_path / "node", second)
 
 
@@ -151,12 +151,12 @@ def test_a_node_that_boots_with_the_old_reference_leaves_the_new_one_in_place(
     other = key_file(tmp_path / "other.key")
     opened(tmp_path).rotate_master(other)
     ring = opened(tmp_path)
-    assert not ring.settle()
-    assert ring.unsettled()
+    assert not ring.finish_rotation()
+    assert ring.is_rotation_pending()
     moved = opened(tmp_path, other)
-    assert moved.settle()
-    assert not moved.unsettled()
-    assert not moved.settle()
+    assert moved.finish_rotation()
+    assert not moved.is_rotation_pending()
+    assert not moved.finish_rotation()
 
 
 def test_a_slot_that_was_exchanged_by_somebody_is_noticed(tmp_path: Path) -> None:

@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from novacron.cluster.first_node import found
+from novacron.cluster.trust.first_node import init_first_node
 from novacron.config.schema import SecuritySettings, Settings
 from novacron.data_directory import DataDirectory
 from novacron.errors import NovaCronError
 from novacron.log.redaction import mask
-from novacron.security.errors import KeyModuleAwayError, KeyModuleError, SecretReferenceError
+from novacron.security.errors import KeyModuleError, KeyModuleUnavailableError, SecretReferenceError
 from novacron.security.keys import pkcs11 as key_module
 from novacron.security.keys import pkcs11_failures
 from tests.leaks import leak_check
@@ -93,9 +93,9 @@ def test_a_module_that_is_no_module_is_reported(scene: Bench) -> None:
 def test_a_token_that_is_absent_is_worth_waiting_for_and_says_which_there_are(
     scene: Bench,
 ) -> None:
-    scene.hsm.add("another")
+    scene.hsm.add_token("another")
     error = failure(scene, "pkcs11:token=novacrom;object=master")
-    assert isinstance(error, KeyModuleAwayError)
+    assert isinstance(error, KeyModuleUnavailableError)
     assert "'another'" in error.why
     assert "'novacron'" in error.why
     assert "hsm-away" in error.remedy
@@ -106,7 +106,7 @@ def test_a_token_that_is_absent_is_worth_waiting_for_and_says_which_there_are(
 
 
 def test_a_reference_that_fits_two_tokens_or_no_key_or_two_is_told_apart(scene: Bench) -> None:
-    scene.hsm.add("another")
+    scene.hsm.add_token("another")
     assert "add serial=" in failure(scene, "pkcs11:object=master").remedy
     absent = failure(scene, "pkcs11:token=novacron;object=absent")
     assert "keys init --to" in absent.remedy
@@ -144,7 +144,7 @@ def test_what_one_token_has_refused_another_does_not_make_good(scene: Bench) -> 
     wrong = scene.root / "wrong-pin"
     wrong.touch(0o600)
     wrong.write_text("wrong-pin-of-the-tests")
-    scene.hsm.add("other")
+    scene.hsm.add_token("other")
     other = f"pkcs11:token=other;object=master?pin-source=file:{wrong}"
     scene.break_it("none")
     assert "refused the PIN" in failure(scene, other).why
@@ -210,7 +210,7 @@ def test_a_module_without_the_mechanism_is_reported(scene: Bench) -> None:
 def test_a_module_that_cannot_start_is_worth_waiting_for(scene: Bench) -> None:
     scene.break_it("initialize-fails")
     error = failure(scene)
-    assert isinstance(error, KeyModuleAwayError)
+    assert isinstance(error, KeyModuleUnavailableError)
     assert "FunctionFailed" in error.why
 
 
@@ -220,7 +220,7 @@ def test_a_module_that_hangs_is_ended_with_its_process(scene: Bench, fault: str)
     scene.timeout = 0.5
     with leak_check():
         error = failure(scene)
-    assert isinstance(error, KeyModuleAwayError)
+    assert isinstance(error, KeyModuleUnavailableError)
     assert "did not answer within 0.5 s" in error.why
     assert error.key == "security.pkcs11_timeout"
 
@@ -228,7 +228,7 @@ def test_a_module_that_hangs_is_ended_with_its_process(scene: Bench, fault: str)
 def test_a_module_that_crashes_takes_nobody_with_it(scene: Bench) -> None:
     scene.break_it("crash-in-encrypt")
     error = failure(scene)
-    assert isinstance(error, KeyModuleAwayError)
+    assert isinstance(error, KeyModuleUnavailableError)
     assert "status -6" in error.why
 
 
@@ -237,7 +237,7 @@ def test_hardware_that_was_restarted_meanwhile_is_asked_once_more(scene: Bench) 
     assert scene.key().decrypt([scene.key().encrypt(b"x", "c")], "c") == [b"x"]
     scene.break_it("removed")
     error = failure(scene)
-    assert isinstance(error, KeyModuleAwayError)
+    assert isinstance(error, KeyModuleUnavailableError)
     assert "DeviceRemoved" in error.why
 
 
@@ -250,7 +250,7 @@ def test_trouble_of_the_module_is_not_taken_for_a_wrong_key(scene: Bench) -> Non
     sealed = scene.key().encrypt(b"x", "c")
     scene.break_it("seals-wrong")
     # The tag does not fit, and the module does not open what it seals itself either.
-    with pytest.raises(KeyModuleAwayError):
+    with pytest.raises(KeyModuleUnavailableError):
         scene.key().decrypt([sealed[:-1] + bytes((sealed[-1] ^ 1,))], "c")
     assert scene.key().decrypt([sealed], "c") == [b"x"]
 
@@ -341,7 +341,7 @@ def test_an_authority_is_founded_on_a_key_in_a_module(
         master_key=scene.hsm.reference, pkcs11_module=scene.module, pkcs11_pin=scene.pin
     )
     directory = DataDirectory(scene.root / "data")
-    assert found(directory, Settings(security=security), "berlin")
+    assert init_first_node(directory, Settings(security=security), "berlin")
     assert (directory.pki / "ca.key").exists()
 
 
@@ -350,6 +350,8 @@ def test_every_kind_of_failure_has_a_message() -> None:
     kinds = re.findall(r'(?:Refusal\(|"failed": |kind = | else )"([a-z-]+)"', source)
     assert len(set(kinds)) > 20
     for kind in kinds:
-        error = pkcs11_failures.failure({"failed": kind}, "module.so", "pkcs11:object=key")
+        error = pkcs11_failures.error_from_response(
+            {"failed": kind}, "module.so", "pkcs11:object=key"
+        )
         assert error.why
         assert error.remedy

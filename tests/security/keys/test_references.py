@@ -15,7 +15,7 @@ from novacron.log import redaction
 from novacron.log.redaction import mask
 from novacron.security.errors import SecretReferenceError
 from novacron.security.keys.references import (
-    MOST_TOKENS,
+    MAX_REDACTED_TOKENS,
     decode_master_key,
     read_secret,
     register_token,
@@ -137,11 +137,14 @@ def test_any_bytes_are_a_master_key_or_a_clear_error_without_them(data: bytes) -
 
 
 def test_a_node_that_makes_tokens_all_the_time_looks_for_the_latest_in_its_log() -> None:
-    made = [f"nct_{number:016x}_{secrets.token_urlsafe(32)}" for number in range(MOST_TOKENS + 20)]
+    made = [
+        f"nct_{number:016x}_{secrets.token_urlsafe(32)}"
+        for number in range(MAX_REDACTED_TOKENS + 20)
+    ]
     for secret in made:
         register_token(secret)
     register_token(made[-1])
-    assert len(redaction._forms) < 10 * MOST_TOKENS
+    assert len(redaction._forms) < 10 * MAX_REDACTED_TOKENS
     latest = base64.b64encode(made[-1].encode()).decode()
     assert latest not in mask(f"basic {latest}")
     # The oldest too, as it is written.

@@ -139,16 +139,16 @@ def test_new_handshakes_use_a_renewed_certificate_in_contexts_given_out_before(
     mine = certificates(prepared(tmp_path))
     server, client = mine.server_context(), mine.client_context()
     _, before, _ = shake_hands(server, client)
-    material, _ = mine.examine(force=True)
+    material, _ = mine.find_renewal(force=True)
     assert material is not None
-    mine.adopt(material)
+    mine.install(material)
     _, after, _ = shake_hands(server, client)
     assert mine.identify(after).serial == material.serial != mine.identify(before).serial
 
 
 def test_nothing_is_adopted_when_nothing_is_due(tmp_path: Path) -> None:
     mine = certificates(prepared(tmp_path))
-    assert mine.examine() == (None, [])
+    assert mine.find_renewal() == (None, [])
 
 
 def test_the_authority_is_renewed_with_its_key_so_that_old_certificates_stay_good(
@@ -176,7 +176,7 @@ def test_a_changed_listen_address_gets_a_certificate_with_it(tmp_path: Path) -> 
 
 def test_a_window_as_long_as_the_validity_does_not_renew_at_every_look(tmp_path: Path) -> None:
     mine = certificates(prepared(tmp_path), certificate_days=10, renew_before_days=30, ca_days=30)
-    assert mine.examine() == (None, [])
+    assert mine.find_renewal() == (None, [])
 
 
 @pytest.mark.parametrize("damage", [b"", b"\0" * 900, b"-----BEGIN CERTIFICATE-----\nAAAA"])
@@ -242,7 +242,7 @@ def test_forcing_gets_out_of_certificates_that_a_wrong_clock_has_made(tmp_path: 
     directory, clock = prepared(tmp_path), Clock()
     mine = certificates(directory, clock)
     clock.time -= 10 * SECONDS_A_DAY
-    material, _ = mine.examine(force=True)
+    material, _ = mine.find_renewal(force=True)
     assert material is not None
     assert certificates(directory, clock).material.serial == material.serial
 

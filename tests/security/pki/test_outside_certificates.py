@@ -79,7 +79,7 @@ def test_a_private_key_from_the_environment_never_touches_the_disk(
     (tmp_path / "outside.key").unlink()
     monkeypatch.setenv("NODE_KEY", key_pem(key).decode())
     mine = certificates(directory, **{**files, "private_key": "env:NODE_KEY"})
-    assert mine.examine() == (None, [])
+    assert mine.find_renewal() == (None, [])
     shake_hands(mine.server_context(), mine.client_context())
     needle = key_pem(key).splitlines()[1]
     assert all(needle not in path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
@@ -94,9 +94,9 @@ def test_a_replaced_certificate_from_outside_is_taken_without_a_restart(tmp_path
     mine = certificates(directory, **files)
     newer, _ = root.issue([URI], key=key)
     (tmp_path / "outside.pem").write_bytes(pem(newer))
-    material, _ = mine.examine()
+    material, _ = mine.find_renewal()
     assert material is not None
-    mine.adopt(material)
+    mine.install(material)
     _, got, _ = shake_hands(mine.server_context(), mine.client_context())
     assert got == der(newer)
 
@@ -113,9 +113,9 @@ def test_a_replacement_with_a_key_of_another_type_is_shown_to_everybody(tmp_path
     for other in (rsa.generate_private_key(65537, 2048), ec.generate_private_key(ec.SECP256R1())):
         newer, _ = root.issue([URI], key=other)
         outside_files(tmp_path, pem(newer), key_pem(other), pem(root.certificate))
-        material, _ = mine.examine()
+        material, _ = mine.find_renewal()
         assert material is not None
-        mine.adopt(material)
+        mine.install(material)
         got_by_server, got_by_client, _ = shake_hands(mine.server_context(), mine.client_context())
         assert got_by_server == got_by_client == der(newer)
         assert shake_hands(held, client)[1] == der(newer)
@@ -129,7 +129,7 @@ def test_a_bad_replacement_does_not_count_before_it_was_checked(tmp_path: Path) 
     mine = certificates(directory, **files)
     (tmp_path / "outside-ca.pem").write_bytes(b"half a file")
     with pytest.raises(CertificateError, match="it is not valid PEM"):
-        mine.examine()
+        mine.find_renewal()
     assert mine.identify(der(certificate)).node_id == NODE_ID
     assert b"PRIVATE" not in b"".join(mine.material.trusted)
 

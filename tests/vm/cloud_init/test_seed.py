@@ -14,7 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.data_directory import DataDirectory
-from novacron.vm.cloud_init.iso9660 import iso_image
+from novacron.vm.cloud_init.iso9660 import build_iso
 from novacron.vm.cloud_init.seed import check_user_data, seed_files, write_seed
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.spec import Nic, Vm
@@ -49,7 +49,7 @@ async def test_a_guest_finds_its_name_and_keys_on_a_disk_named_cidata(
     wanted = machine(CONFIG)
     for version in (machine().model_copy(update={"id": wanted.id}), wanted):  # made anew
         file, size = await write_seed(pool, version)
-    path = pool.place(file)
+    path = pool.path_of(file)
     assert path.stat().st_size == size
     described = _isoinfo("-d", "-i", path).decode()
     assert "Volume id: cidata" in described
@@ -69,7 +69,7 @@ async def test_a_guest_finds_its_name_and_keys_on_a_disk_named_cidata(
     )
 )
 def test_files_lie_in_the_image_where_its_directories_say(files: dict[str, bytes]) -> None:
-    image = iso_image("x", files)
+    image = build_iso("x", files)
     for sector, joliet in ((16, False), (17, True)):
         descriptor = image[sector * 2048 :][:2048]
         at = int.from_bytes(descriptor[158:162], "little") * 2048

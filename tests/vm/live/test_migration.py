@@ -3,12 +3,18 @@
 import pytest
 
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.live.migration import LONGEST, PATIENCE, Convergence, RoundCounter, Rounds
+from novacron.vm.live.migration import (
+    MAX_FULL_THROTTLE_ROUNDS,
+    MAX_THROTTLED_ROUNDS,
+    Convergence,
+    RamProgress,
+    RoundCounter,
+)
 from novacron.vm.qemu.features import check_features
 
 
 def rounds(number, left, slowed=0, rate=1000.0):
-    return Rounds(number, left, 10_000, 0, rate, slowed)
+    return RamProgress(number, left, 10_000, 0, rate, slowed)
 
 
 def changes(policy, remaining, step=25):
@@ -17,8 +23,8 @@ def changes(policy, remaining, step=25):
     found = []
     slowed = 0
     for number, left in enumerate(remaining, 1):
-        found.append(policy.look(rounds(number, left, slowed)))
-        slowed = min(99, slowed + step) if policy.slowed else 0
+        found.append(policy.decide(rounds(number, left, slowed)))
+        slowed = min(99, slowed + step) if policy.throttled else 0
     return found
 
 
@@ -36,12 +42,12 @@ def test_a_guest_that_writes_as_fast_as_the_link_is_given_more_time_then_slowed_
     order = [one for index, one in enumerate(said) if one and one not in said[:index]]
     assert order == ["downtime", "slow", "give up"]
     # Four steps until it is as slow as it may be.
-    assert said.index("give up") == said.index("slow") + 3 + PATIENCE
+    assert said.index("give up") == said.index("slow") + 3 + MAX_FULL_THROTTLE_ROUNDS
 
 
 def test_it_ends_where_qemu_slows_nothing_down():
     said = changes(Convergence(0.3), [1000] + [400] * 50, step=0)
-    assert said.index("give up") == said.index("slow") + LONGEST
+    assert said.index("give up") == said.index("slow") + MAX_THROTTLED_ROUNDS
 
 
 def test_one_that_gains_when_it_is_slowed_down_is_waited_for():
@@ -55,7 +61,7 @@ def test_short_rounds_say_nothing_of_the_link():
     policy = Convergence(0.3)
     assert changes(policy, [1000] + [400] * 9)[-1] == ""
     # 200 bytes go in 0.2 s, as the first rounds showed; QEMU believes in 20 s.
-    said = [policy.look(rounds(number, 200, 99, rate=10.0)) for number in range(11, 18)]
+    said = [policy.decide(rounds(number, 200, 99, rate=10.0)) for number in range(11, 18)]
     assert "give up" not in said
     assert "downtime" in said
     assert policy.downtime > 200 / 10.0
@@ -63,7 +69,7 @@ def test_short_rounds_say_nothing_of_the_link():
 
 def test_a_round_counts_once():
     policy = Convergence(0.3)
-    assert [policy.look(rounds(4, 400)) for _ in range(20)] == [""] * 20
+    assert [policy.decide(rounds(4, 400)) for _ in range(20)] == [""] * 20
 
 
 def ram(syncs, sent_mib, remaining_mib):
@@ -80,7 +86,7 @@ def test_syncs_by_the_timer_of_qemu_10_do_not_end_a_long_round():
     for syncs, sent in enumerate(range(0, second, 600), 2):
         memory = ram(syncs, first + sent, second - sent)
         number = counter.count(memory)
-        assert (number, policy.look(rounds(number, memory["remaining"]))) == (2, "")
+        assert (number, policy.decide(rounds(number, memory["remaining"]))) == (2, "")
     assert counter.count(ram(50, first + second, 10)) == 3
 
 
@@ -94,7 +100,7 @@ def test_a_guest_that_writes_as_fast_as_the_link_is_given_up_however_often_qemu_
         memory = ram(2 + step, 4096 + step * 800 // syncs_per_round, 800)
         number = counter.count(memory)
         assert number == 2 + step // syncs_per_round
-        said.append(policy.look(rounds(number, memory["remaining"], 99 * policy.slowed)))
+        said.append(policy.decide(rounds(number, memory["remaining"], 99 * policy.throttled)))
     assert "give up" in said
 
 

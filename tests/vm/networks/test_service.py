@@ -115,7 +115,7 @@ async def test_a_request_that_is_not_understood_is_refused_and_changes_nothing(p
                 connection.connect(str(path))
                 connection.send(packet)
                 with pytest.raises(VmUnavailableError, match="does not understand"):
-                    messages.decode_response(connection.recv(messages.LONGEST_MESSAGE_BYTES))
+                    messages.decode_response(connection.recv(messages.MAX_MESSAGE_BYTES))
         # A client that leaves before the response leaves no tap.
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as connection:
             connection.connect(str(path))

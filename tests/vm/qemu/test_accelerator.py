@@ -7,7 +7,7 @@ import os
 import pytest
 
 from novacron.vm.qemu import accelerator
-from novacron.vm.qemu.accelerator import judge, probe
+from novacron.vm.qemu.accelerator import parse_probe_output, probe
 from novacron.vm.qemu.launcher import Launcher
 
 
@@ -24,8 +24,8 @@ async def test_what_the_operator_chose_is_taken(launcher: Launcher) -> None:
 
 
 def test_only_a_kvm_as_fast_as_a_processor_is_taken() -> None:
-    assert judge("microseconds: 40\n").name == "kvm"
-    slow = judge("microseconds: 40000\n")
+    assert parse_probe_output("microseconds: 40\n").name == "kvm"
+    slow = parse_probe_output("microseconds: 40000\n")
     assert slow.name == "tcg"
     assert "too slow" in slow.why
 
@@ -36,19 +36,22 @@ def test_a_missing_right_is_named(
 ) -> None:
     status = os.stat_result((0o020000 | mode, 0, 0, 1, 0, group, 0, 0, 0, 0))
     monkeypatch.setattr(accelerator.os, "stat", lambda _: status)
-    found = judge("open: Permission denied\n")
+    found = parse_probe_output("open: Permission denied\n")
     assert found.name == "tcg"
     assert remedy in found.why
 
 
 def test_a_kvm_that_fails_is_quoted() -> None:
-    assert "create: Device or resource busy" in judge("create: Device or resource busy\n").why
-    assert "without a word" in judge("").why
+    assert (
+        "create: Device or resource busy"
+        in parse_probe_output("create: Device or resource busy\n").why
+    )
+    assert "without a word" in parse_probe_output("").why
 
 
 async def test_a_device_that_only_the_launcher_may_open_is_tested(
     launcher: Launcher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(accelerator, "DEVICE", os.devnull)
+    monkeypatch.setattr(accelerator, "KVM_DEVICE", os.devnull)
     monkeypatch.setattr(os, "access", lambda *_, **__: False)  # as under DevicePolicy=closed
     assert "there is no" not in (await probe("auto", launcher)).why

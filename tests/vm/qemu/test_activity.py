@@ -8,7 +8,7 @@ import sys
 import pytest
 import trio
 
-from novacron.vm.qemu.activity import sample, wait_while_active
+from novacron.vm.qemu.activity import sample_threads, wait_while_active
 
 WORKER = """
 import pathlib, sys, threading, time
@@ -42,7 +42,7 @@ async def test_a_working_thread_extends_the_wait():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(answer_late)
             assert await wait_while_active(answered, process.pid, stall_seconds=1.2)
-        assert not await wait_while_active(trio.Event(), process.pid, 0.2, longest_seconds=0.5)
+        assert not await wait_while_active(trio.Event(), process.pid, 0.2, max_seconds=0.5)
 
 
 @pytest.mark.parametrize(("thread", "stopped"), [("CPU 0/KVM", False), ("live_migration", True)])
@@ -51,4 +51,4 @@ async def test_neither_a_vcpu_nor_a_stopped_thread_extends_it(thread, stopped):
         if stopped:
             process.send_signal(signal.SIGSTOP)
         assert not await wait_while_active(trio.Event(), process.pid, stall_seconds=0.2)
-    assert sample(process.pid).counter == 0
+    assert sample_threads(process.pid).counter == 0

@@ -16,11 +16,11 @@ import trio
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
-from novacron.vm.qemu.access import Group, user_for
+from novacron.vm.qemu.access import QemuGroup, choose_qemu_user
 from novacron.vm.qemu.command_line import memory_bytes
-from novacron.vm.qemu.installation import Installed
+from novacron.vm.qemu.installation import QemuLocator
 from novacron.vm.qemu.launcher import PROGRAM, Launch, Launcher
-from novacron.vm.qemu.processes import wait_ended
+from novacron.vm.qemu.processes import wait_for_exit
 from novacron.vm.qemu.qmp import Monitor
 from novacron.vm.spec import Disk, Nic, Publish, Vm
 from novacron.vm.storage.qemu_img import create
@@ -67,7 +67,7 @@ async def said_by(launcher: Launcher, data: DataDirectory, script: str) -> str:
         read_only=(str(data.root / "vm" / "images"),),
     )
     child = await launcher.start(launch)
-    await wait_ended(child.pid, child.started)
+    await wait_for_exit(child.pid, child.started)
     return (data.root / "vm" / "log").read_text()
 
 
@@ -103,7 +103,7 @@ async def test_a_qemu_outside_usr_reads_its_firmware_and_no_other_file_of_its_pr
     (tmp_path / "cat").symlink_to(prefix / "bin" / "cat")
     argv = (str(tmp_path / "cat"), *(str(prefix / name) for name in names))
     child = await launcher.start(Launch("machine", argv, str(machine), log=str(machine / "log")))
-    await wait_ended(child.pid, child.started)
+    await wait_for_exit(child.pid, child.started)
     said = (machine / "log").read_text().splitlines()
     assert said[:2] == list(names[:2])
     assert ["Permission denied" in line for line in said[2:]] == [True, True]
@@ -155,11 +155,11 @@ def test_a_data_directory_in_a_closed_place_keeps_its_guests_with_the_node(tmp_p
     data = closed / "data"
     data.mkdir(parents=True)
     closed.chmod(0o700)
-    assert user_for(VmSettings(), data) is None
+    assert choose_qemu_user(VmSettings(), data) is None
     with pytest.raises(VmInvalidError, match="useradd"):
-        user_for(VmSettings(user="no-such-user"), data)
+        choose_qemu_user(VmSettings(user="no-such-user"), data)
     with pytest.raises(VmUnavailableError, match=r"chmod o\+x"):
-        Group(65534, data).admit(str(data), write=True)
+        QemuGroup(65534, data).grant_access(str(data), write=True)
 
 
 @asynccontextmanager
@@ -183,7 +183,7 @@ async def test_qemu_has_all_that_it_needs(open_data: DataDirectory, user: str) -
     await create(image, 16 * MIB, what="test")
     image.chmod(0o644)
     await create(disk, 16 * MIB, backing="../../images/base.qcow2", format="qcow2", what="test")
-    qemu = await Installed(None).get()
+    qemu = await QemuLocator(None).get()
     machine = Vm(
         name="web",
         memory_bytes=32 * MIB,
@@ -212,7 +212,7 @@ async def test_qemu_has_all_that_it_needs(open_data: DataDirectory, user: str) -
         await (await trio.open_tcp_stream("127.0.0.1", port)).aclose()
     assert Path(f"/proc/{child.pid}").stat().st_uid == (65534 if user == "nobody" else 0)
     await launcher.kill(machine.id, 9)
-    await wait_ended(child.pid, child.started)
+    await wait_for_exit(child.pid, child.started)
 
 
 @contextmanager
@@ -260,9 +260,9 @@ async def test_a_node_and_a_launcher_of_two_users_share_the_files_of_machines(
         with pytest.raises(PermissionError):
             os.kill(child.pid, 9)
         await launcher.kill("other", 9)
-        await wait_ended(child.pid, child.started)
+        await wait_for_exit(child.pid, child.started)
         with pytest.raises(VmUnavailableError, match="only its own user may name a program"):
-            await launcher._ask("upgrade", "/bin/true")
+            await launcher._request("upgrade", "/bin/true")
         await launcher.upgrade()
     open_data.root.chmod(0o711)
     with as_user(2, 2), pytest.raises(VmUnavailableError, match="this user may not ask"):

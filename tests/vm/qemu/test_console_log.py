@@ -31,7 +31,7 @@ def test_prepending_loses_and_repeats_nothing_that_is_appended_meanwhile(tmp_pat
 
 
 def test_nothing_is_put_in_front_of_a_log_that_was_trimmed(tmp_path, monkeypatch):
-    monkeypatch.setattr(console_log, "KEPT_BYTES", 4)
+    monkeypatch.setattr(console_log, "RETAINED_BYTES", 4)
     path = tmp_path / "console.log"
     path.write_bytes(b"123456789")
     console_log.trim(path)

@@ -4,17 +4,17 @@ import pytest
 
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.qemu import cpu_probe
-from novacron.vm.qemu.cpu_models import read_model_names, spell_model
+from novacron.vm.qemu.cpu_models import normalize_model, read_model_names
 from novacron.vm.qemu.cpu_probe import CpuProbe, CpuProbeError
-from novacron.vm.qemu.features import check_cpu
-from novacron.vm.qemu.installation import Installed
+from novacron.vm.qemu.features import check_cpu_compatible
+from novacron.vm.qemu.installation import QemuLocator
 from novacron.vm.qemu.processes import is_running
-from tests.orchestration.hosts import until
+from tests.orchestration.qemu_host import until
 from tests.vm.qemu.stand_ins import kvm_qemu, stand_in
 
 
 async def probe(launcher, model, path=None):
-    qemu = await Installed(path).get()
+    qemu = await QemuLocator(path).get()
     return await CpuProbe(launcher).probe(qemu, "tcg", qemu.machine_type, model)
 
 
@@ -30,9 +30,9 @@ async def test_features_are_those_that_the_guest_really_has(launcher):
 async def test_a_model_that_takes_whatever_the_host_has_is_compared_too(launcher):
     rich, poor = await probe(launcher, "max"), await probe(launcher, "max,-movbe")
     assert rich.filtered == poor.filtered
-    check_cpu("web", poor, rich)
+    check_cpu_compatible("web", poor, rich)
     with pytest.raises(VmUnavailableError) as caught:
-        check_cpu("web", rich, poor)
+        check_cpu_compatible("web", rich, poor)
     assert caught.value.why == "movbe"
 
 
@@ -59,7 +59,7 @@ async def test_a_broken_probe_does_not_blame_the_model(launcher, launcher_data, 
 
 async def test_a_probe_that_hangs_is_killed(launcher, launcher_data, monkeypatch):
     await launcher.ensure()
-    monkeypatch.setattr(cpu_probe, "DEADLINE_SECONDS", 2.0)
+    monkeypatch.setattr(cpu_probe, "TIMEOUT_SECONDS", 2.0)
     path = stand_in(launcher_data.root, "*-accel*) exec sleep 600 ;;")
     with pytest.raises(CpuProbeError):
         await probe(launcher, "Haswell", path)
@@ -69,7 +69,7 @@ async def test_a_probe_that_hangs_is_killed(launcher, launcher_data, monkeypatch
 
 async def test_a_host_is_probed_again_after_a_failure(launcher, launcher_data):
     cpu = CpuProbe(launcher)
-    qemu = await Installed(stand_in(launcher_data.root, "*-accel*) echo no KVM; exit 1 ;;")).get()
+    qemu = await QemuLocator(stand_in(launcher_data.root, "*-accel*) echo no KVM; exit 1 ;;")).get()
     await cpu.probe_host(qemu, "kvm")
     assert "no KVM" in cpu.problem
     assert not cpu.host_features
@@ -89,9 +89,9 @@ def test_model_names_are_read_from_old_and_new_qemus(prefix):
 
 
 async def test_any_letter_case_will_do():
-    known = await Installed(None).cpu_models()
+    known = await QemuLocator(None).cpu_models()
     typed = "haswell-NOTSX,+PCID,HLE=Off,vendor=GenuineIntel,"
-    assert spell_model(typed, known) == "Haswell-noTSX,+pcid,hle=off,vendor=GenuineIntel"
+    assert normalize_model(typed, known) == "Haswell-noTSX,+pcid,hle=off,vendor=GenuineIntel"
 
 
 @pytest.mark.parametrize(
@@ -99,4 +99,4 @@ async def test_any_letter_case_will_do():
 )
 def test_text_that_is_no_model_with_flags_is_refused(text):
     with pytest.raises(VmInvalidError):
-        spell_model(text, ["Haswell"])
+        normalize_model(text, ["Haswell"])

@@ -8,7 +8,7 @@ from novacron.vm.qemu.installation import PROGRAM
 
 def run_qemu(directory, *arguments):
     error_log.mark_run(directory)
-    with (directory / error_log.NAME).open("a") as log:
+    with (directory / error_log.FILE_NAME).open("a") as log:
         subprocess.run([PROGRAM, "-display", "none", *arguments], stderr=log, check=False)
 
 
@@ -27,5 +27,5 @@ def test_the_error_comes_with_its_hint_and_without_those_of_earlier_runs(tmp_pat
 
 def test_warnings_do_not_displace_the_error(tmp_path):
     lines = ["qemu: cannot open disk", *["qemu: warning: host lacks a feature"] * 20]
-    (tmp_path / error_log.NAME).write_text("\n".join(lines))
+    (tmp_path / error_log.FILE_NAME).write_text("\n".join(lines))
     assert error_log.last_error(tmp_path) == "qemu: cannot open disk"

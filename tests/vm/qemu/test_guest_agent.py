@@ -63,8 +63,8 @@ def _answer(request: dict[str, object]) -> object:
     return {"exited": True, "exitcode": 3, "out-data": base64.b64encode(b"done\n").decode()}
 
 
-async def _run(path: Path, silent: set[int], within: float) -> guest_agent.Ended:
-    outcome: Outcome[guest_agent.Ended]
+async def _run(path: Path, silent: set[int], within: float) -> guest_agent.ExecResult:
+    outcome: Outcome[guest_agent.ExecResult]
     async with trio.open_nursery() as nursery:
         await nursery.start(Agent(silent).serve, path)
         outcome = await acapture(GuestAgent(path, "web").run, ["make"], None, within)
@@ -75,7 +75,7 @@ async def _run(path: Path, silent: set[int], within: float) -> guest_agent.Ended
 async def test_a_guest_that_is_busy_with_a_program_may_be_silent_for_a_while(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
-    monkeypatch.setattr(guest_agent, "DEADLINE", 0.5)
+    monkeypatch.setattr(guest_agent, "TIMEOUT_SECONDS", 0.5)
     ended = await _run(tmp_path / "agent", {2, 3}, within=60)
     assert (ended.exit_code, ended.stdout) == (3, b"done\n")
 
@@ -83,7 +83,7 @@ async def test_a_guest_that_is_busy_with_a_program_may_be_silent_for_a_while(
 async def test_a_program_that_outlasts_its_time_is_told_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
-    monkeypatch.setattr(guest_agent, "DEADLINE", 0.1)
+    monkeypatch.setattr(guest_agent, "TIMEOUT_SECONDS", 0.1)
     with pytest.raises(VmUnresponsiveError, match="make has not ended in web"):
         await _run(tmp_path / "agent", set(range(2, 1000)), within=1)
 
@@ -99,7 +99,7 @@ async def _ask(path: Path, command: str, line: bytes) -> object:
         if command == NICS:
             outcome = await acapture(agent.interfaces)
         elif command == "guest-sync-delimited":
-            outcome = await acapture(agent.answers, 0.2)
+            outcome = await acapture(agent.ping, 0.2)
         else:
             outcome = await acapture(agent.run, ["make"], None, 60)
         nursery.cancel_scope.cancel()

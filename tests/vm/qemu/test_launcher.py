@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from novacron.cluster.fence.heart import boot_time
+from novacron.cluster.fence.heartbeat import boot_time
 from novacron.config.vm import VmSettings
 from novacron.data_directory import DataDirectory
 from novacron.vm.errors import (
@@ -21,7 +21,7 @@ from novacron.vm.errors import (
     VmUnavailableError,
 )
 from novacron.vm.qemu import processes
-from novacron.vm.qemu.launcher import LOG_BYTES, PROGRAM, Child, Launch, Launcher
+from novacron.vm.qemu.launcher import MAX_LOG_BYTES, PROGRAM, Child, Launch, Launcher
 
 MIB = 1024**2
 
@@ -40,7 +40,7 @@ def shell(place: Path, script: str, id: str = "machine", **more: object) -> Laun
 
 
 async def launcher_pid(launcher: Launcher) -> int:
-    answer, _ = await launcher._ask("hello")
+    answer, _ = await launcher._request("hello")
     return int(answer[1])
 
 
@@ -50,7 +50,7 @@ async def test_a_process_has_its_memory_its_log_and_nothing_else(
     child = await launcher.start(
         shell(place, "ls -1 /proc/$$/fd; umask; env; readlink /proc/$$/fd/3", memory_bytes=MIB)
     )
-    await processes.wait_ended(child.pid, child.started)
+    await processes.wait_for_exit(child.pid, child.started)
     said = (place / "log").read_text().splitlines()
     assert said[:5] == ["0", "1", "2", "3", "0007"]
     assert sorted(line.partition("=")[0] for line in said[5:-1]) == ["LANG", "PATH", "PWD"]
@@ -62,7 +62,7 @@ async def test_the_memory_of_a_large_guest_is_freed_after_its_end(
 ) -> None:
     script = f"head -c {100 * MIB} /dev/zero >&3"
     child = await launcher.start(shell(place, script, memory_bytes=100 * MIB))
-    await processes.wait_ended(child.pid, child.started)
+    await processes.wait_for_exit(child.pid, child.started)
     process = Path(f"/proc/{await launcher_pid(launcher)}")
 
     def holds_memory() -> bool:
@@ -78,7 +78,7 @@ async def test_a_descriptor_that_is_passed_is_the_fourth(launcher: Launcher, pla
     ours, its = os.pipe()
     try:
         child = await launcher.start(shell(place, "echo hello >&4", descriptors=(its,)))
-        await processes.wait_ended(child.pid, child.started)
+        await processes.wait_for_exit(child.pid, child.started)
         assert os.read(ours, 100) == b"hello\n"
     finally:
         os.close(ours)
@@ -90,7 +90,7 @@ async def test_it_tells_how_a_process_ended_until_that_is_forgotten(
 ) -> None:
     for script, status in (("exit 3", "exit 3"), ("kill -9 $$", "signal 9")):
         child = await launcher.start(shell(place, script))
-        await processes.wait_ended(child.pid, child.started)
+        await processes.wait_for_exit(child.pid, child.started)
         [found] = await launcher.children()
         assert (found.pid, found.ended, found.status) == (child.pid, True, status)
     await launcher.forget("machine")
@@ -114,7 +114,7 @@ async def test_the_guests_memory_is_shared_with_whoever_asks_for_it(
     await launcher.start(
         shell(place, "printf hello 1<>/proc/self/fd/3; sleep 1000", memory_bytes=MIB)
     )
-    memory = await launcher.memory("machine")
+    memory = await launcher.open_memory("machine")
     try:
         assert os.fstat(memory).st_size == MIB
         with trio.fail_after(60):
@@ -152,7 +152,7 @@ async def test_another_node_finds_what_one_before_it_started(
     child = await launcher.start(shell(place, "sleep 1000", memory_bytes=MIB))
     after = Launcher(VmSettings(), launcher_data)
     assert await after.children() == [child]
-    os.close(await after.memory("machine"))
+    os.close(await after.open_memory("machine"))
 
 
 async def test_nodes_that_start_at_once_share_one_launcher(launcher_data: DataDirectory) -> None:
@@ -189,21 +189,21 @@ async def test_an_upgrade_keeps_processes_memory_and_their_ends(
     launcher: Launcher, place: Path
 ) -> None:
     ended = await launcher.start(shell(place, "exit 5", id="ended"))
-    await processes.wait_ended(ended.pid, ended.started)
+    await processes.wait_for_exit(ended.pid, ended.started)
     child = await launcher.start(shell(place, "sleep 1000", memory_bytes=MIB))
     pid, before = await launcher_pid(launcher), await launcher.children()
-    memory = await launcher.memory("machine")
+    memory = await launcher.open_memory("machine")
     os.pwrite(memory, b"kept", 0)
     os.close(memory)
     for _ in range(3):
         await launcher.upgrade()
     assert await launcher_pid(launcher) == pid
     assert await launcher.children() == before
-    memory = await launcher.memory("machine")
+    memory = await launcher.open_memory("machine")
     assert os.pread(memory, 4, 0) == b"kept"
     os.close(memory)
     os.kill(child.pid, signal.SIGKILL)
-    await processes.wait_ended(child.pid, child.started)
+    await processes.wait_for_exit(child.pid, child.started)
     assert (await launcher.children())[1].status == "signal 9"
 
 
@@ -212,7 +212,7 @@ async def test_an_upgrade_to_what_cannot_run_changes_nothing(
 ) -> None:
     child = await launcher.start(shell(place, "sleep 1000"))
     with pytest.raises(VmUnavailableError, match="cannot run /no/launcher"):
-        await launcher._ask("upgrade", "/no/launcher")
+        await launcher._request("upgrade", "/no/launcher")
     assert await launcher.children() == [child]
 
 
@@ -229,16 +229,16 @@ async def test_processes_outlive_a_launcher_that_is_killed(launcher: Launcher, p
     started = processes.start_time(pid)
     assert started is not None
     os.kill(pid, signal.SIGKILL)
-    await processes.wait_ended(pid, started)
+    await processes.wait_for_exit(pid, started)
     await launcher.ensure()
     assert await launcher_pid(launcher) != pid
     assert await launcher.children() == []
     found = processes.Process(id, child.pid, child.started)
-    assert found in await processes.running()
+    assert found in await processes.list_running()
     os.kill(child.pid, signal.SIGKILL)
-    await processes.wait_ended(child.pid, child.started)
+    await processes.wait_for_exit(child.pid, child.started)
     assert not processes.is_running(child.pid, child.started)
-    assert found not in await processes.running()
+    assert found not in await processes.list_running()
 
 
 async def test_a_launcher_of_a_service_manager_that_is_missing_is_named(
@@ -272,11 +272,11 @@ async def test_an_older_launcher_becomes_the_program_of_the_node_that_finds_it(
 
 
 async def test_a_log_that_grew_long_is_put_aside(launcher: Launcher, place: Path) -> None:
-    (place / "log").write_bytes(b"x" * (LOG_BYTES + 1))
+    (place / "log").write_bytes(b"x" * (MAX_LOG_BYTES + 1))
     child = await launcher.start(shell(place, "echo short"))
-    await processes.wait_ended(child.pid, child.started)
+    await processes.wait_for_exit(child.pid, child.started)
     assert (place / "log").read_text() == "short\n"
-    assert (place / "log.1").stat().st_size == LOG_BYTES + 1
+    assert (place / "log.1").stat().st_size == MAX_LOG_BYTES + 1
 
 
 # --- The watchdog ------------------------------------------------------------------------------------
@@ -300,14 +300,16 @@ async def test_a_process_stands_still_from_its_deadline_until_that_is_renewed(
     bound = await launcher.start(shell(place, "sleep 1000", bound=True, deadline=boot_time() + 0.1))
     free = await launcher.start(shell(place, "sleep 1000", id="free"))
     await _until_state(bound, stopped=True)
-    assert await launcher.watch(["machine", "free", "none"], boot_time() + 1000) == {"machine"}
+    assert await launcher.set_watchdog(["machine", "free", "none"], boot_time() + 1000) == {
+        "machine"
+    }
     assert _state(bound) != "T"
     # Another launcher in its place knows as much.
-    await launcher.watch(["machine"], boot_time() + 0.2)
+    await launcher.set_watchdog(["machine"], boot_time() + 0.2)
     await launcher.upgrade()
     await _until_state(bound, stopped=True)
     await launcher.upgrade()
-    assert await launcher.watch(["machine"], None) == {"machine"}
+    assert await launcher.set_watchdog(["machine"], None) == {"machine"}
     assert _state(bound) != "T"
     assert _state(free) != "T"
 
@@ -317,5 +319,5 @@ async def test_what_has_a_watchdog_dies_with_it(launcher: Launcher, place: Path)
     free = await launcher.start(shell(place, "sleep 1000", id="free"))
     os.kill(await launcher_pid(launcher), signal.SIGKILL)
     with trio.fail_after(60):
-        await processes.wait_ended(bound.pid, bound.started)
+        await processes.wait_for_exit(bound.pid, bound.started)
     assert processes.is_running(free.pid, free.started)

@@ -12,12 +12,12 @@ import subprocess
 import pytest
 import trio
 
-from novacron.cluster.fence.heart import boot_time
+from novacron.cluster.fence.heartbeat import boot_time
 from novacron.config.vm import VmSettings
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.qemu import processes
 from novacron.vm.qemu.launcher import PROGRAM, Launch, Launcher
-from tests.orchestration.hosts import MIB, until
+from tests.orchestration.qemu_host import MIB, until
 
 
 class Unit:
@@ -38,7 +38,7 @@ class Unit:
         assert await trio.to_thread.run_sync(main.wait) == 0
 
     async def pid(self):
-        return int((await self.launcher._ask("hello"))[0][1])
+        return int((await self.launcher._request("hello"))[0][1])
 
     async def vm(self, **more):
         launch = Launch("vm", ("/bin/sleep", "1000"), str(self.directory), MIB, **more)
@@ -66,7 +66,7 @@ async def test_a_failover_vm_survives_a_restart_and_is_fenced_throughout(unit):
     vm = await unit.vm(bound=True)
     pid = await unit.pid()
     await unit.stop(main)
-    assert await unit.launcher.watch(["vm"], boot_time() + 0.05) == {"vm"}
+    assert await unit.launcher.set_watchdog(["vm"], boot_time() + 0.05) == {"vm"}
     await until(lambda: processes.is_frozen(vm.pid), "the freeze while the unit is stopped")
 
     unit.upgrade_program()
@@ -74,11 +74,11 @@ async def test_a_failover_vm_survives_a_restart_and_is_fenced_throughout(unit):
     await unit.until_upgraded(pid)
     assert await unit.launcher.children() == [vm]
     assert processes.is_frozen(vm.pid)
-    await unit.launcher.watch(["vm"], None)
+    await unit.launcher.set_watchdog(["vm"], None)
     assert not processes.is_frozen(vm.pid)
 
     os.kill(pid, signal.SIGKILL)
-    await processes.wait_ended(vm.pid, vm.started)
+    await processes.wait_for_exit(vm.pid, vm.started)
     assert await trio.to_thread.run_sync(main.wait) == 1
 
 
@@ -128,7 +128,7 @@ async def test_a_launcher_that_is_the_main_process_gets_a_supervisor_once(unit):
 
 async def test_a_new_launcher_can_kill_an_earlier_ones_vm_and_no_other_process(unit):
     main = unit.start("supervise", "--user", "nobody")
-    await unit.launcher._ask("start", "vm", "--", "/bin/sleep", "1000")
+    await unit.launcher._request("start", "vm", "--", "/bin/sleep", "1000")
     [vm] = await unit.launcher.children()
     try:
         pid = await unit.pid()
@@ -142,7 +142,7 @@ async def test_a_new_launcher_can_kill_an_earlier_ones_vm_and_no_other_process(u
             with pytest.raises(VmNotFoundError):
                 await unit.launcher.kill("vm", signal.SIGKILL, process)
         await unit.launcher.kill("vm", signal.SIGKILL, processes.Process("vm", vm.pid, vm.started))
-        await processes.wait_ended(vm.pid, vm.started)
+        await processes.wait_for_exit(vm.pid, vm.started)
     finally:
         if processes.is_running(vm.pid, vm.started):
             with contextlib.suppress(ProcessLookupError):

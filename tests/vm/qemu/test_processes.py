@@ -8,7 +8,7 @@ import subprocess
 import pytest
 import trio
 
-from novacron.vm.qemu.processes import is_running, start_time, wait_ended
+from novacron.vm.qemu.processes import is_running, start_time, wait_for_exit
 
 
 def test_a_zombie_counts_as_ended() -> None:
@@ -34,11 +34,11 @@ async def test_an_end_is_waited_for_and_one_that_was_is_seen() -> None:
     started = start_time(process.pid)
     assert started is not None
     with trio.move_on_after(0.05) as scope:
-        await wait_ended(process.pid, started)
+        await wait_for_exit(process.pid, started)
     assert scope.cancelled_caught
-    await wait_ended(process.pid, started - 1)
+    await wait_for_exit(process.pid, started - 1)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(wait_ended, process.pid, started)
+        nursery.start_soon(wait_for_exit, process.pid, started)
         process.kill()
     await process.wait()
-    await wait_ended(process.pid, started)
+    await wait_for_exit(process.pid, started)

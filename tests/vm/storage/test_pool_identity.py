@@ -8,8 +8,8 @@ import pytest
 
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.storage import mounts, probes
-from novacron.vm.storage.images import inspect
-from novacron.vm.storage.pool_identity import NotThePoolError, create_identity, read_identity
+from novacron.vm.storage.images.store import inspect
+from novacron.vm.storage.pool_identity import PoolMismatchError, create_identity, read_identity
 from novacron.vm.storage.pools import Pools, PoolUnavailableError
 from tests.vm.disk_files import qcow2_disk, ready_pools, settings
 
@@ -77,9 +77,9 @@ async def test_a_copy_has_the_identity_but_not_the_probe(data_directory, path):
     pools = await ready_pools(data_directory, pools={"tank": str(path), "copy": str(copy)})
     tank, other = pools.get("tank"), pools.get("copy")
     assert pools.status(tank).id == pools.status(other).id
-    async with probes.placed(pools, tank) as name:
-        assert await pools.in_thread(tank, partial(probes.is_in, name))
-        assert not await pools.in_thread(other, partial(probes.is_in, name))
+    async with probes.temporary_probe(pools, tank) as name:
+        assert await pools.in_thread(tank, partial(probes.probe_exists, name))
+        assert not await pools.in_thread(other, partial(probes.probe_exists, name))
     assert list(tank.incoming.iterdir()) == []
 
 
@@ -96,5 +96,5 @@ async def test_a_qcow2_that_ends_inside_its_last_cluster_is_refused(tmp_path, op
 @pytest.mark.parametrize(("text", "cause"), [('{\n"id": 1,}', "line 2"), ('{"id": "x"}', "UUID")])
 def test_a_damaged_identity_file_names_the_cause(tmp_path, text, cause):
     (tmp_path / "pool.json").write_text(text)
-    with pytest.raises(NotThePoolError, match=cause):
+    with pytest.raises(PoolMismatchError, match=cause):
         read_identity(tmp_path)

@@ -11,7 +11,7 @@ import trio
 
 from novacron.data_directory import DataDirectory
 from novacron.environment.identity import encode_identity
-from novacron.text import readable
+from novacron.text import format_size
 from novacron.units import GIB, NodeId
 from novacron.vm.errors import VmCapacityError, VmNotFoundError, VmUnavailableError
 from novacron.vm.storage import pools as module
@@ -23,14 +23,12 @@ async def test_what_never_became_whole_goes_and_the_rest_stays(
     data_directory: DataDirectory,
 ) -> None:
     pool = (await ready_pools(data_directory)).get("local")
-    for place in (pool.incoming, pool.images, pool.machines):
+    for place in (pool.incoming, pool.images, pool.vms):
         (place / "x").mkdir()
         (place / "x" / "y").touch()
         (place / "z").touch()
     await ready_pools(data_directory)
-    assert [
-        len(list(place.iterdir())) for place in (pool.incoming, pool.images, pool.machines)
-    ] == [
+    assert [len(list(place.iterdir())) for place in (pool.incoming, pool.images, pool.vms)] == [
         0,
         2,
         2,
@@ -49,7 +47,7 @@ async def test_nodes_that_share_a_pool_leave_each_others_unfinished_files(
         pools = await ready_pools(
             data_directory, pools={"shared": str(shared)}, shared_pools=("shared",)
         )
-        names[id] = pools.get("shared").new_place()
+        names[id] = pools.get("shared").new_temp_path()
         names[id].mkdir()
     assert sorted(shared.joinpath("incoming").iterdir()) == sorted(names.values())
 
@@ -78,11 +76,11 @@ async def test_a_pool_that_is_missing_is_reported_and_the_others_work(
     assert "vm.shared_pools names it" in text
     assert text.count("\n") == 4
     assert not (tmp_path / "gone").exists()
-    await pools.require(pools.get("local"), 1, "x")
+    await pools.require_space(pools.get("local"), 1, "x")
     with pytest.raises(VmUnavailableError, match="may not be mounted"):
-        await pools.require(pools.get("gone"), 1, "x")
+        await pools.require_space(pools.get("gone"), 1, "x")
     (tmp_path / "gone").mkdir()  # mounted since
-    await pools.require(pools.get("gone"), 1, "x")
+    await pools.require_space(pools.get("gone"), 1, "x")
     assert pools.unusable_at_start.keys() == {"gone", "file", "relative"}
     with trio.fail_after(120):
         await pools.wait_usable("gone")
@@ -104,12 +102,12 @@ async def test_the_reserve_is_left_alone(data_directory: DataDirectory, small_di
     small = pools.get("small")
     space = await pools.space(small)
     assert space.free_bytes <= space.size_bytes == 1024**2
-    await pools.require(small, 300_000, "image a")
+    await pools.require_space(small, 300_000, "image a")
     with pytest.raises(
         VmCapacityError,
         match=r"too little space for image a in the pool small: it needs 488\.3 KiB",
     ):
-        await pools.require(small, 500_000, "image a")
+        await pools.require_space(small, 500_000, "image a")
 
 
 async def test_a_full_disk_is_said_and_leaves_nothing(
@@ -128,8 +126,8 @@ async def test_a_directory_that_does_not_answer_holds_nobody_for_ever(
 
     pools = await ready_pools(data_directory)
     over = threading.Event()
-    monkeypatch.setattr(module, "DEADLINE_SECONDS", 0.05)
-    monkeypatch.setattr(module, "_space", lambda pool: over.wait(60))
+    monkeypatch.setattr(module, "TIMEOUT_SECONDS", 0.05)
+    monkeypatch.setattr(module, "_read_space", lambda pool: over.wait(60))
     try:
         for _ in range(4):
             with pytest.raises(VmUnavailableError, match="does not answer"):
@@ -149,7 +147,7 @@ async def test_qemu_can_read_images_and_nobody_else_finds_them(
 
 
 def test_sizes_are_said_as_qemu_says_them() -> None:
-    assert [readable(size) for size in (0, 1023, 1024, 1536 * 1024**2, GIB * 1024, 2**60)] == [
+    assert [format_size(size) for size in (0, 1023, 1024, 1536 * 1024**2, GIB * 1024, 2**60)] == [
         "0 bytes",
         "1023 bytes",
         "1 KiB",

@@ -61,27 +61,29 @@ async def test_one_that_hangs_ends_at_its_deadline(program: Path, no_leaks: None
     with pytest.raises(
         VmUnresponsiveError, match=r"cannot look: qemu-img read and wrote nothing for 0\.1 s"
     ):
-        await qemu_img.run("info", "x", what="look", deadline=0.1)
+        await qemu_img.run("info", "x", what="look", stall_seconds=0.1)
 
 
 async def test_one_that_keeps_writing_outlasts_its_deadline(program: Path) -> None:
     _script(program, "for i in $(seq 25); do echo $i; sleep 0.1; done")
-    assert (await qemu_img.run("map", "x", what="look", deadline=1.5)).split()[-1] == "25"
+    assert (await qemu_img.run("map", "x", what="look", stall_seconds=1.5)).split()[-1] == "25"
 
 
 async def test_the_cpu_limit_blames_the_image_and_a_kill_does_not(program: Path) -> None:
     _script(program, "while :; do :; done")
     with pytest.raises(VmInvalidError):
-        await qemu_img.run("info", "x", what="look", bounds=qemu_img.Bounds(2**30, 1))
+        await qemu_img.run("info", "x", what="look", bounds=qemu_img.ResourceLimits(2**30, 1))
     _script(program, "kill -9 $$")
     with pytest.raises(VmUnavailableError):
-        await qemu_img.damage(Path("x"), what="check")
+        await qemu_img.find_corruption(Path("x"), what="check")
 
 
 async def test_a_strangers_file_cannot_take_all_memory(program: Path) -> None:
     _script(program, "ulimit -v; ulimit -t; ulimit -c")
     while True:  # the bounds come right after the start, and a shell is quick
-        said = await qemu_img.run("info", "x", what="look", bounds=qemu_img.Bounds(2**30, 7))
+        said = await qemu_img.run(
+            "info", "x", what="look", bounds=qemu_img.ResourceLimits(2**30, 7)
+        )
         if "unlimited" not in said:
             break
         _script(program, "sleep 0.1; ulimit -v; ulimit -t; ulimit -c")
@@ -126,7 +128,7 @@ async def test_a_disk_in_use_is_left_alone(in_use: Path) -> None:
 def test_a_failure_is_said_in_words(
     code: int, complaint: str, error: type[VmError], text: str
 ) -> None:
-    found = qemu_img.failure("look", code, complaint)
+    found = qemu_img.error_from_exit("look", code, complaint)
     assert type(found) is error
     assert text in str(found)
 
@@ -164,7 +166,7 @@ async def test_a_killed_nodes_calls_end_with_the_next_node_and_no_others(
         callers[0].kill()
         callers[0].wait()
         assert killed.is_running()
-        qemu_img.end_orphans()
+        qemu_img.kill_orphans()
         while killed.is_running() and killed.status() != psutil.STATUS_ZOMBIE:
             await trio.sleep(0.02)
         assert not qemu_img._is_orphan(str(other.pid))

@@ -25,7 +25,7 @@ class BareQemu:
         self.execute = monitor.execute
         self.process = process
 
-    async def learn_disks(self):
+    async def refresh_disks(self):
         """It reports no disk errors, so it keeps no names."""
 
 

@@ -7,17 +7,17 @@ import ssl
 import trio
 
 from novacron.cluster.state.errors import VoterError
-from novacron.cluster.state.etcd.answers import failure
 from novacron.cluster.state.etcd.connection import Address
+from novacron.cluster.state.etcd.error_mapping import map_etcd_error
 from novacron.cluster.state.etcd.member import Member
 from novacron.config.dwcp import AssSettings
 from novacron.security.keys.references import read_secret
 
 
-def outside_members(settings: AssSettings) -> list[Member]:
+def external_members(settings: AssSettings) -> list[Member]:
     """Return a client for each endpoint in ``dwcp.ass.endpoints``."""
 
-    def tls() -> ssl.SSLContext:
+    def make_tls_context() -> ssl.SSLContext:
         # Rebuilt for each connection, since certificates are renewed in place.
         try:
             context = ssl.create_default_context(cafile=settings.ca_certificate)
@@ -38,16 +38,16 @@ def outside_members(settings: AssSettings) -> list[Member]:
             return read_secret(settings.password, key="dwcp.ass.password").strip()
 
         password = await trio.to_thread.run_sync(read)
-        status, answer = await member.connections.ask(
+        status, response = await member.connections.post(
             "/v3/auth/authenticate", {"name": settings.user, "password": password.decode()}
         )
-        if "token" not in answer:
-            raise failure(member.name, status, answer)
-        return str(answer["token"])
+        if "token" not in response:
+            raise map_etcd_error(member.name, status, response)
+        return str(response["token"])
 
     return [
         Member(
-            Address(url, tls if url.startswith("https:") else None),
+            Address(url, make_tls_context if url.startswith("https:") else None),
             login if settings.password is not None else None,
         )
         for url in settings.endpoints

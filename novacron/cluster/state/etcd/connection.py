@@ -14,12 +14,12 @@ from urllib.parse import urlsplit
 import h11
 import trio
 
-from novacron.cluster.state.errors import StateAwayError, StateUnknownError
+from novacron.cluster.state.errors import StateUnavailableError, StateUnknownError
 from novacron.unix_sockets import connect
 
-CONNECT_WITHIN: Final = 2.0
-CHUNK: Final = 256 * 1024
-MOST_IDLE: Final = 64
+CONNECT_TIMEOUT_SECONDS: Final = 2.0
+RECEIVE_BYTES: Final = 256 * 1024
+MAX_IDLE_CONNECTIONS: Final = 64
 MAX_QUOTED_BYTES: Final = 300
 
 JsonObject = dict[str, Any]
@@ -65,8 +65,8 @@ class Connection:
         self.ended = False
         """Whether the connection cannot be reused."""
 
-    async def ask(self, path: str, body: bytes, headers: Headers) -> tuple[int, bytes]:
-        status = await self.begin(path, body, headers)
+    async def post(self, path: str, body: bytes, headers: Headers) -> tuple[int, bytes]:
+        status = await self.send_request(path, body, headers)
         parts = []
         while part := await self.receive():
             parts.append(part)
@@ -77,7 +77,7 @@ class Connection:
             self.ended = True
         return status, b"".join(parts)
 
-    async def begin(self, path: str, body: bytes, headers: Headers) -> int:
+    async def send_request(self, path: str, body: bytes, headers: Headers) -> int:
         """Send a POST request and return the response's status code."""
         http = self._http
         self.sent = False
@@ -91,31 +91,36 @@ class Connection:
         self.sent = True
         await self._stream.send_all(b"".join(part for part in data if part))
         while True:
-            event = await self._next()
+            event = await self._next_event()
             if isinstance(event, h11.Response):
                 return event.status_code
 
     async def receive(self) -> bytes:
         """Return the next part of the response body, or empty bytes at its end."""
-        event = await self._next()
+        event = await self._next_event()
         return bytes(event.data) if isinstance(event, h11.Data) else b""
 
     async def aclose(self) -> None:
         await trio.aclose_forcefully(self._stream)
 
-    async def _next(self) -> h11.Event:
+    async def _next_event(self) -> h11.Event:
         while (event := self._http.next_event()) is h11.NEED_DATA:
-            self._http.receive_data(bytes(await self._stream.receive_some(CHUNK)))
+            self._http.receive_data(bytes(await self._stream.receive_some(RECEIVE_BYTES)))
         if isinstance(event, h11.ConnectionClosed):
             raise trio.BrokenResourceError("etcd closed the connection")
         assert isinstance(event, h11.Event)
         return event
 
 
-LOST: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError)
+CONNECTION_ERRORS: Final = (
+    OSError,
+    trio.BrokenResourceError,
+    trio.ClosedResourceError,
+    h11.ProtocolError,
+)
 
 
-def read_answer(url: str, status: int, body: bytes) -> JsonObject:
+def parse_response(url: str, status: int, body: bytes) -> JsonObject:
     """Parse an etcd response body as a JSON object.
 
     Proxies, and etcd itself for requests that miss its gateway, send plain-text errors.
@@ -125,11 +130,11 @@ def read_answer(url: str, status: int, body: bytes) -> JsonObject:
       StateUnknownError: likewise, but the status does not show whether it took effect.
     """
     with contextlib.suppress(ValueError):
-        answer = json.loads(body or b"{}")
-        if isinstance(answer, dict):
-            return answer
+        response = json.loads(body or b"{}")
+        if isinstance(response, dict):
+            return response
     text = " ".join(body[:MAX_QUOTED_BYTES].decode(errors="replace").split())
-    kind = StateAwayError if 300 <= status < 500 else StateUnknownError
+    kind = StateUnavailableError if 300 <= status < 500 else StateUnknownError
     raise kind(
         url,
         why=f"the response is not JSON (HTTP status {status}): {text}",
@@ -137,7 +142,7 @@ def read_answer(url: str, status: int, body: bytes) -> JsonObject:
     )
 
 
-class Connections:
+class ConnectionPool:
     """A pool of connections to one etcd member."""
 
     def __init__(self, address: Address, headers: Headers = ()) -> None:
@@ -145,7 +150,7 @@ class Connections:
         self.headers = headers
         self._idle: list[Connection] = []
 
-    async def ask(self, path: str, body: JsonObject) -> tuple[int, JsonObject]:
+    async def post(self, path: str, body: JsonObject) -> tuple[int, JsonObject]:
         """Post a JSON request to etcd and return the status code and parsed response.
 
         Raises:
@@ -155,29 +160,31 @@ class Connections:
         data = json.dumps(body, separators=(",", ":")).encode()
         connection = self._idle.pop() if self._idle else await self.dial()
         try:
-            status, answer = await connection.ask(path, data, self.headers)
-        except LOST as exc:
+            status, response = await connection.post(path, data, self.headers)
+        except CONNECTION_ERRORS as exc:
             await connection.aclose()
             # The idle connections lead to the same process, which is gone or exiting.
             await self.aclose()
-            kind = StateUnknownError if connection.sent else StateAwayError
+            kind = StateUnknownError if connection.sent else StateUnavailableError
             raise kind(self.address.url, why=str(exc) or type(exc).__name__) from exc
         except BaseException:
             await connection.aclose()
             raise
-        if not connection.ended and len(self._idle) < MOST_IDLE:
+        if not connection.ended and len(self._idle) < MAX_IDLE_CONNECTIONS:
             self._idle.append(connection)
         else:
             await connection.aclose()
-        return status, read_answer(self.address.url, status, answer)
+        return status, parse_response(self.address.url, status, response)
 
     async def dial(self) -> Connection:
         """Open a new connection to the etcd member. Raises StateUnavailableError."""
         try:
-            with trio.fail_after(CONNECT_WITHIN):
+            with trio.fail_after(CONNECT_TIMEOUT_SECONDS):
                 return Connection(await self.address.dial())
-        except (*LOST, trio.TooSlowError) as exc:
-            raise StateAwayError(self.address.url, why=str(exc) or "connection timed out") from exc
+        except (*CONNECTION_ERRORS, trio.TooSlowError) as exc:
+            raise StateUnavailableError(
+                self.address.url, why=str(exc) or "connection timed out"
+            ) from exc
 
     async def aclose(self) -> None:
         """Close the idle connections; a later request opens a new one."""

@@ -6,16 +6,23 @@ from base64 import b64decode, b64encode
 from collections.abc import Sequence
 from typing import Any, Final
 
-from novacron.cluster.state.engine import PAGE, Commit, Outcome, Page, Ticket, next_epoch
-from novacron.cluster.state.errors import StateAwayError, StateCompactedError
+from novacron.cluster.state.engine import (
+    MAX_PAGE_ENTRIES,
+    Commit,
+    Outcome,
+    Page,
+    Ticket,
+    next_epoch,
+)
+from novacron.cluster.state.errors import StateCompactedError, StateUnavailableError
 from novacron.cluster.state.etcd.connection import JsonObject
 from novacron.cluster.state.etcd.member import Member, Stream
 from novacron.cluster.state.store import Change, Delete, Entry, Put, Revision
 
-KEYS: Final = "/nc/1/"
-EPOCH: Final = "/nc/own/epoch"
+KEY_PREFIX: Final = "/nc/1/"
+EPOCH_KEY: Final = "/nc/own/epoch"
 """Absent until the state has been initialised."""
-WRITERS: Final = "/nc/own/writer/"
+WRITER_PREFIX: Final = "/nc/own/writer/"
 """Followed by the writer's name; the value is its last request id."""
 NO_STATE: Final = "etcd holds no cluster state"
 
@@ -29,96 +36,106 @@ class EtcdEngine:
         return self.member.name
 
     async def get(self, key: str, *, eventual: bool) -> tuple[Entry | None, Revision]:
-        found, revision = await self._read({"key": text(KEYS + key)}, eventual)
+        found, revision = await self._read_range({"key": to_base64(KEY_PREFIX + key)}, eventual)
         rows = found.get("kvs", ())
-        return (_entry(rows[0], revision.epoch) if rows else None), revision
+        return (_parse_entry(rows[0], revision.epoch) if rows else None), revision
 
     async def page(
         self, prefix: str, after: str, at: Revision | None, *, eventual: bool
     ) -> Page | None:
         begin = f"{after}\0" if after else prefix
-        wanted = {"key": text(KEYS + begin), "range_end": text(_end(prefix)), "limit": str(PAGE)}
+        request_range = {
+            "key": to_base64(KEY_PREFIX + begin),
+            "range_end": to_base64(_prefix_end(prefix)),
+            "limit": str(MAX_PAGE_ENTRIES),
+        }
         if at is not None:
-            wanted["revision"] = str(at.number)
+            request_range["revision"] = str(at.number)
         try:
-            found, revision = await self._read(wanted, eventual)
+            found, revision = await self._read_range(request_range, eventual)
         except StateCompactedError:
             return None
         if at is not None and at.epoch != revision.epoch:
             return None
-        entries = tuple(_entry(row, revision.epoch) for row in found.get("kvs", ()))
+        entries = tuple(_parse_entry(row, revision.epoch) for row in found.get("kvs", ()))
         return Page(entries, at or revision, bool(found.get("more", False)))
 
-    async def _read(self, wanted: JsonObject, eventual: bool) -> tuple[JsonObject, Revision]:
+    async def _read_range(
+        self, request_range: JsonObject, eventual: bool
+    ) -> tuple[JsonObject, Revision]:
         """Read a key range and the epoch in one transaction."""
-        ranges = ({"key": text(EPOCH)}, wanted)
-        answer = await self.member.ask(
+        ranges = ({"key": to_base64(EPOCH_KEY)}, request_range)
+        response = await self.member.ask(
             "kv/txn",
             {"success": [{"request_range": {**each, "serializable": eventual}} for each in ranges]},
         )
-        epoch, found = (each["response_range"] for each in answer["responses"])
-        return found, Revision(self._epoch(epoch), int(answer["header"]["revision"]))
+        epoch, found = (each["response_range"] for each in response["responses"])
+        return found, Revision(self._parse_epoch(epoch), int(response["header"]["revision"]))
 
     async def has_state(self) -> bool:
-        return bool((await self.member.ask("kv/range", {"key": text(EPOCH)})).get("kvs"))
+        return bool((await self.member.ask("kv/range", {"key": to_base64(EPOCH_KEY)})).get("kvs"))
 
-    def _epoch(self, found: JsonObject) -> int:
+    def _parse_epoch(self, found: JsonObject) -> int:
         """Extract the epoch from a range response, or raise StateUnavailableError."""
         rows = found.get("kvs")
         if not rows:
-            raise StateAwayError(self.name, why=NO_STATE)
+            raise StateUnavailableError(self.name, why=NO_STATE)
         return int(b64decode(rows[0]["value"]))
 
     async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
-        epoch, writer = ticket.seen.epoch, text(WRITERS + ticket.writer)
-        request = text(ticket.request)
+        epoch, writer = ticket.seen.epoch, to_base64(WRITER_PREFIX + ticket.writer)
+        request = to_base64(ticket.request)
         success: list[JsonObject] = [{"request_put": {"key": writer, "value": request}}]
         for number, commit in enumerate(commits):
             if commit.expected:
-                mark = text(f"{WRITERS}{ticket.writer}/{number}")
-                success.append(_conditional(commit, epoch, mark, request))
+                mark = to_base64(f"{WRITER_PREFIX}{ticket.writer}/{number}")
+                success.append(_conditional_txn(commit, epoch, mark, request))
         for commit in commits:
             if not commit.expected:
-                success += map(_operation, commit.changes)
-        answer = await self.member.ask(
+                success += map(_to_etcd_operation, commit.changes)
+        response = await self.member.ask(
             "kv/txn",
             {
                 "compare": [
-                    {"key": text(EPOCH), "target": "VALUE", "value": text(str(epoch))},
-                    _unchanged(writer, ticket.seen.number),
+                    {
+                        "key": to_base64(EPOCH_KEY),
+                        "target": "VALUE",
+                        "value": to_base64(str(epoch)),
+                    },
+                    _compare_mod_revision(writer, ticket.seen.number),
                 ],
                 "success": success,
                 "failure": [
-                    {"request_range": {"key": text(EPOCH)}},
+                    {"request_range": {"key": to_base64(EPOCH_KEY)}},
                     {"request_range": {"key": writer}},
                 ],
             },
         )
-        if answer.get("succeeded"):
-            told = iter(answer["responses"][1:])
+        if response.get("succeeded"):
+            results = iter(response["responses"][1:])
             made = tuple(
-                not commit.expected or bool(next(told)["response_txn"].get("succeeded"))
+                not commit.expected or bool(next(results)["response_txn"].get("succeeded"))
                 for commit in commits
             )
-            return Outcome(Revision(epoch, int(answer["header"]["revision"])), made)
-        known, last = (each["response_range"] for each in answer["responses"])
+            return Outcome(Revision(epoch, int(response["header"]["revision"])), made)
+        known, last = (each["response_range"] for each in response["responses"])
         rows = last.get("kvs")
         number = int(rows[0]["mod_revision"]) if rows else 0
-        seen = Revision(self._epoch(known), number)
+        seen = Revision(self._parse_epoch(known), number)
         if not rows or rows[0]["value"] != request:
             return Outcome(seen, None)
-        return Outcome(seen, await self._made(ticket, commits))
+        return Outcome(seen, await self._read_results(ticket, commits))
 
-    async def _made(self, ticket: Ticket, commits: Sequence[Commit]) -> tuple[bool, ...]:
+    async def _read_results(self, ticket: Ticket, commits: Sequence[Commit]) -> tuple[bool, ...]:
         """Return which *commits* of an already applied request succeeded."""
-        begin = f"{WRITERS}{ticket.writer}/"
+        begin = f"{WRITER_PREFIX}{ticket.writer}/"
         found = await self.member.ask(
-            "kv/range", {"key": text(begin), "range_end": text(f"{begin}\x7f")}
+            "kv/range", {"key": to_base64(begin), "range_end": to_base64(f"{begin}\x7f")}
         )
         marked = {
             int(b64decode(row["key"]).decode().rpartition("/")[2])
             for row in found.get("kvs", ())
-            if row["value"] == text(ticket.request)
+            if row["value"] == to_base64(ticket.request)
         }
         return tuple(
             not commit.expected or number in marked for number, commit in enumerate(commits)
@@ -127,63 +144,70 @@ class EtcdEngine:
     async def watch(self, prefix: str, after: Revision) -> _Watch:
         stream = await self.member.watch(
             {
-                "key": text(KEYS + prefix),
-                "range_end": text(_end(prefix)),
+                "key": to_base64(KEY_PREFIX + prefix),
+                "range_end": to_base64(_prefix_end(prefix)),
                 "start_revision": str(after.number + 1),
                 "progress_notify": True,
             }
         )
         try:
             watch = _Watch(stream, prefix, after)
-            await watch.begin()
+            await watch.wait_created()
             # Check the epoch only after the watch has started: a later restore ends the watch.
-            _, now = await self._read({"key": text(EPOCH)}, eventual=True)
+            _, now = await self._read_range({"key": to_base64(EPOCH_KEY)}, eventual=True)
             if now.epoch != after.epoch:
-                raise watch.compacted("the revision predates a migration or restore of the state")
+                raise watch.compacted_error(
+                    "the revision predates a migration or restore of the state"
+                )
         except BaseException:
             await stream.aclose()
             raise
         return watch
 
 
-async def found_state(member: Member, epoch: int = 0) -> None:
+async def init_state(member: Member, epoch: int = 0) -> None:
     """Initialise the cluster state in etcd, unless it exists, with an epoch after *epoch*."""
     await member.ask(
         "kv/txn",
         {
-            "compare": [_unchanged(text(EPOCH), 0)],
+            "compare": [_compare_mod_revision(to_base64(EPOCH_KEY), 0)],
             "success": [
-                {"request_put": {"key": text(EPOCH), "value": text(str(next_epoch(epoch)))}}
+                {
+                    "request_put": {
+                        "key": to_base64(EPOCH_KEY),
+                        "value": to_base64(str(next_epoch(epoch))),
+                    }
+                }
             ],
         },
     )
 
 
-async def raise_epoch(member: Member, epoch: int) -> None:
+async def set_epoch(member: Member, epoch: int) -> None:
     """Set the epoch of the state in etcd, keeping its entries."""
-    await member.ask("kv/put", {"key": text(EPOCH), "value": text(str(epoch))})
+    await member.ask("kv/put", {"key": to_base64(EPOCH_KEY), "value": to_base64(str(epoch))})
 
 
-async def read_copy(member: Member) -> list[tuple[str, bytes]]:
+async def read_member_data(member: Member) -> list[tuple[str, bytes]]:
     """Read all keys and values from one etcd member without a quorum; they may be stale."""
     found: list[tuple[str, bytes]] = []
-    begin, revision = KEYS, "0"
+    begin, revision = KEY_PREFIX, "0"
     while True:
-        answer = await member.ask(
+        response = await member.ask(
             "kv/range",
             {
-                "key": text(begin),
-                "range_end": text(_end("")),
-                "limit": str(PAGE),
+                "key": to_base64(begin),
+                "range_end": to_base64(_prefix_end("")),
+                "limit": str(MAX_PAGE_ENTRIES),
                 "revision": revision,
                 "serializable": True,
             },
         )
-        rows = answer.get("kvs", ())
-        found += [(_key(row), b64decode(row.get("value", ""))) for row in rows]
-        if not answer.get("more"):
+        rows = response.get("kvs", ())
+        found += [(_parse_key(row), b64decode(row.get("value", ""))) for row in rows]
+        if not response.get("more"):
             return found
-        begin, revision = f"{KEYS}{found[-1][0]}\0", answer["header"]["revision"]
+        begin, revision = f"{KEY_PREFIX}{found[-1][0]}\0", response["header"]["revision"]
 
 
 class _Watch:
@@ -192,15 +216,15 @@ class _Watch:
         self._prefix = prefix
         self._position = after
 
-    async def begin(self) -> None:
+    async def wait_created(self) -> None:
         """Wait until etcd confirms the watch."""
-        self._check(await self._stream.next())
+        self._raise_if_cancelled(await self._stream.next())
 
     async def next(self) -> tuple[Sequence[Change], Revision]:
         found = await self._stream.next()
-        self._check(found)
+        self._raise_if_cancelled(found)
         epoch = self._position.epoch
-        changes = [_change(row, epoch) for row in found.get("events", ())]
+        changes = [_parse_event(row, epoch) for row in found.get("events", ())]
         if changes:
             self._position = changes[-1].revision
         else:
@@ -212,7 +236,7 @@ class _Watch:
     async def aclose(self) -> None:
         await self._stream.aclose()
 
-    def compacted(self, why: str) -> StateCompactedError:
+    def compacted_error(self, why: str) -> StateCompactedError:
         after = self._position
         return StateCompactedError(
             f"cannot watch {self._prefix} from {after.epoch}.{after.number}",
@@ -220,57 +244,60 @@ class _Watch:
             remedy="list again and watch from there",
         )
 
-    def _check(self, found: JsonObject) -> None:
+    def _raise_if_cancelled(self, found: JsonObject) -> None:
         """Raise StateCompactedError or StateUnavailableError if etcd has ended the watch."""
         if "compact_revision" in found:
-            raise self.compacted("the revision has been compacted")
+            raise self.compacted_error("the revision has been compacted")
         if found.get("canceled"):
-            raise StateAwayError(self._stream.name, why=str(found.get("cancel_reason", "")))
+            raise StateUnavailableError(self._stream.name, why=str(found.get("cancel_reason", "")))
 
 
-def text(value: str | bytes) -> str:
+def to_base64(value: str | bytes) -> str:
     """Encode a key or value for etcd's JSON gateway."""
     return b64encode(value if isinstance(value, bytes) else value.encode()).decode()
 
 
-def _end(prefix: str) -> str:
+def _prefix_end(prefix: str) -> str:
     """Return an upper bound for the keys that start with *prefix*, which are printable ASCII."""
-    return f"{KEYS}{prefix}\x7f"
+    return f"{KEY_PREFIX}{prefix}\x7f"
 
 
-def _unchanged(key: str, number: int) -> JsonObject:
+def _compare_mod_revision(key: str, number: int) -> JsonObject:
     return {"key": key, "target": "MOD", "mod_revision": str(number)}
 
 
-def _conditional(commit: Commit, epoch: int, mark: str, request: str) -> JsonObject:
+def _conditional_txn(commit: Commit, epoch: int, mark: str, request: str) -> JsonObject:
     """Build a nested etcd transaction that also writes *mark*, in case the response is lost."""
     compare = []
     for item in commit.expected:
         number = 0 if item.revision is None else item.revision.number
         if item.revision is not None and item.revision.epoch != epoch:
             number = -1  # Matches no key.
-        compare.append(_unchanged(text(KEYS + item.key), number))
-    changes = [*map(_operation, commit.changes), {"request_put": {"key": mark, "value": request}}]
+        compare.append(_compare_mod_revision(to_base64(KEY_PREFIX + item.key), number))
+    changes = [
+        *map(_to_etcd_operation, commit.changes),
+        {"request_put": {"key": mark, "value": request}},
+    ]
     return {"request_txn": {"compare": compare, "success": changes}}
 
 
-def _operation(change: Put | Delete) -> JsonObject:
-    key = text(KEYS + change.key)
+def _to_etcd_operation(change: Put | Delete) -> JsonObject:
+    key = to_base64(KEY_PREFIX + change.key)
     if isinstance(change, Put):
-        return {"request_put": {"key": key, "value": text(change.value)}}
+        return {"request_put": {"key": key, "value": to_base64(change.value)}}
     return {"request_delete_range": {"key": key}}
 
 
-def _entry(row: dict[str, Any], epoch: int) -> Entry:
+def _parse_entry(row: dict[str, Any], epoch: int) -> Entry:
     revision = Revision(epoch, int(row["mod_revision"]))
-    return Entry(_key(row), b64decode(row.get("value", "")), revision)
+    return Entry(_parse_key(row), b64decode(row.get("value", "")), revision)
 
 
-def _change(event: JsonObject, epoch: int) -> Change:
+def _parse_event(event: JsonObject, epoch: int) -> Change:
     row = event["kv"]
     value = None if event.get("type") == "DELETE" else b64decode(row.get("value", ""))
-    return Change(_key(row), value, Revision(epoch, int(row["mod_revision"])))
+    return Change(_parse_key(row), value, Revision(epoch, int(row["mod_revision"])))
 
 
-def _key(row: dict[str, Any]) -> str:
-    return b64decode(row["key"]).decode().removeprefix(KEYS)
+def _parse_key(row: dict[str, Any]) -> str:
+    return b64decode(row["key"]).decode().removeprefix(KEY_PREFIX)

@@ -8,23 +8,27 @@ from typing import Final
 
 import trio
 
-from novacron.cluster.state.errors import StateAwayError, StateCompactedError, StateUnknownError
-from novacron.cluster.state.etcd.answers import STALE_LOGIN, failure
+from novacron.cluster.state.errors import (
+    StateCompactedError,
+    StateUnavailableError,
+    StateUnknownError,
+)
 from novacron.cluster.state.etcd.connection import (
-    LOST,
+    CONNECTION_ERRORS,
     Address,
     Connection,
-    Connections,
+    ConnectionPool,
     JsonObject,
-    read_answer,
+    parse_response,
 )
+from novacron.cluster.state.etcd.error_mapping import STALE_AUTH_ERRORS, map_etcd_error
 from novacron.record import Record
 
 MEMBERSHIP_TIMEOUT_SECONDS: Final = 10.0
-_OK: Final = 200
+_HTTP_OK: Final = 200
 
 
-class Seat(Record):
+class MemberInfo(Record):
     """An entry of etcd's member list."""
 
     id: int
@@ -34,7 +38,7 @@ class Seat(Record):
     learner: bool
 
 
-class Standing(Record):
+class MemberStatus(Record):
     """The status that an etcd member reports about itself."""
 
     id: int
@@ -57,7 +61,7 @@ class Member:
     """A client for one etcd member. Every call may raise StateError."""
 
     def __init__(self, address: Address, login: Callable[[Member], Awaitable[str]] | None = None):
-        self.connections = Connections(address)
+        self.connections = ConnectionPool(address)
         self._login = login
 
     @property
@@ -69,13 +73,13 @@ class Member:
         if self._login is not None and not self.connections.headers:
             token = await self._login(self)
             self.connections.headers = [(b"authorization", token.encode())]
-        status, answer = await self.connections.ask(f"/v3/{path}", body)
-        if status != _OK:
-            error = failure(self.name, status, answer)
-            if any(part in error.why for part in STALE_LOGIN):
+        status, response = await self.connections.post(f"/v3/{path}", body)
+        if status != _HTTP_OK:
+            error = map_etcd_error(self.name, status, response)
+            if any(part in error.why for part in STALE_AUTH_ERRORS):
                 self.connections.headers = ()
             raise error
-        return answer
+        return response
 
     async def watch(self, body: JsonObject) -> Stream:
         """Start an etcd watch on a dedicated connection; only closing that ends the watch."""
@@ -84,10 +88,10 @@ class Member:
             # Without this header, a member that has lost its quorum stays silent forever.
             headers = [*self.connections.headers, (b"grpc-metadata-hasleader", b"true")]
             data = json.dumps({"create_request": body}).encode()
-            status = await connection.begin("/v3/watch", data, headers)
-        except LOST as exc:
+            status = await connection.send_request("/v3/watch", data, headers)
+        except CONNECTION_ERRORS as exc:
             await connection.aclose()
-            raise StateAwayError(self.name, why=str(exc)) from exc
+            raise StateUnavailableError(self.name, why=str(exc)) from exc
         except BaseException:
             await connection.aclose()
             raise
@@ -98,21 +102,21 @@ class Member:
 
     # --- Members -----------------------------------------------------------------------------------
 
-    async def seats(self) -> list[Seat]:
+    async def seats(self) -> list[MemberInfo]:
         """Return the etcd cluster's members, as known to this member."""
-        answer = await self.ask("cluster/member/list", {})
-        return [_seat(row) for row in answer.get("members", ())]
+        response = await self.ask("cluster/member/list", {})
+        return [_parse_member(row) for row in response.get("members", ())]
 
-    async def standing(self) -> Standing:
-        answer = await self.ask("maintenance/status", {})
-        header = answer.get("header", {})
-        return Standing(
+    async def get_status(self) -> MemberStatus:
+        response = await self.ask("maintenance/status", {})
+        header = response.get("header", {})
+        return MemberStatus(
             int(header.get("member_id", 0)),
-            int(answer.get("leader", 0)),
-            str(answer.get("version", "")),
-            bool(answer.get("isLearner", False)),
-            int(answer.get("dbSize", 0)),
-            int(answer.get("dbSizeInUse", 0)),
+            int(response.get("leader", 0)),
+            str(response.get("version", "")),
+            bool(response.get("isLearner", False)),
+            int(response.get("dbSize", 0)),
+            int(response.get("dbSizeInUse", 0)),
             int(header.get("revision", 0)),
         )
 
@@ -121,14 +125,14 @@ class Member:
 
         A new voter would count before it is running, and so stall a single-member cluster.
         """
-        answer = await self._change_membership("add", {"peerURLs": [peer_url], "isLearner": True})
-        return int(answer["member"]["ID"])
+        response = await self._change_membership("add", {"peerURLs": [peer_url], "isLearner": True})
+        return int(response["member"]["ID"])
 
     async def promote(self, id: int) -> None:
         """Promote a learner to voter; raise VoterRefusedError if it has not caught up."""
         await self._change_membership("promote", {"ID": str(id)})
 
-    async def update(self, id: int, peer_url: str) -> None:
+    async def update_peer_url(self, id: int, peer_url: str) -> None:
         await self._change_membership("update", {"ID": str(id), "peerURLs": [peer_url]})
 
     async def remove(self, id: int) -> None:
@@ -146,13 +150,13 @@ class Member:
     # --- Maintenance ------------------------------------------------------------------------------
 
     async def alarms(self) -> list[Alarm]:
-        answer = await self.ask("maintenance/alarm", {"action": "GET"})
+        response = await self.ask("maintenance/alarm", {"action": "GET"})
         return [
             Alarm(int(row.get("memberID", 0)), str(row.get("alarm", "NONE")))
-            for row in answer.get("alarms", ())
+            for row in response.get("alarms", ())
         ]
 
-    async def disarm(self, alarm: Alarm) -> None:
+    async def disarm_alarm(self, alarm: Alarm) -> None:
         body = {"action": "DEACTIVATE", "memberID": str(alarm.member), "alarm": alarm.kind}
         await self.ask("maintenance/alarm", body)
 
@@ -181,33 +185,33 @@ class Stream:
             self._searched = len(self._buffer)
             try:
                 part = await self._connection.receive()
-            except LOST as exc:
-                raise StateAwayError(self.name, why=str(exc)) from exc
+            except CONNECTION_ERRORS as exc:
+                raise StateUnavailableError(self.name, why=str(exc)) from exc
             if not part:
-                raise StateAwayError(self.name, why="etcd ended the watch")
+                raise StateUnavailableError(self.name, why="etcd ended the watch")
             self._buffer += part
         line = bytes(self._buffer[:end])
         del self._buffer[: end + 1]
         self._searched = 0
         try:
-            found = read_answer(self.name, self._status, line)
+            found = parse_response(self.name, self._status, line)
         except StateUnknownError as exc:
             # A watch changes nothing, so its outcome is never in doubt.
-            raise StateAwayError(self.name, why=exc.why, remedy=exc.remedy) from exc
+            raise StateUnavailableError(self.name, why=exc.why, remedy=exc.remedy) from exc
         if "error" in found:
-            error = failure(self.name, _OK, found["error"])
+            error = map_etcd_error(self.name, _HTTP_OK, found["error"])
             if isinstance(error, StateCompactedError):
                 raise error
-            raise StateAwayError(self.name, why=error.why)
-        answer: JsonObject = found["result"]
-        return answer
+            raise StateUnavailableError(self.name, why=error.why)
+        response: JsonObject = found["result"]
+        return response
 
     async def aclose(self) -> None:
         await self._connection.aclose()
 
 
-def _seat(row: JsonObject) -> Seat:
-    return Seat(
+def _parse_member(row: JsonObject) -> MemberInfo:
+    return MemberInfo(
         int(row["ID"]),
         str(row.get("name", "")),
         str((row.get("peerURLs") or [""])[0]),

@@ -18,8 +18,8 @@ from novacron.cluster.state.store import Revision
 from novacron.record import Record
 from novacron.units import MIB
 
-EVERY: Final = 1.0
-GATHER: Final = 0.05
+GOSSIP_INTERVAL_SECONDS: Final = 1.0
+PUSH_INTERVAL_SECONDS: Final = 0.05
 """Changes are batched for this long after a push."""
 RANDOM_PARTNERS: Final = 2
 OWNER_FANOUT: Final = 16
@@ -28,11 +28,11 @@ FANOUT: Final = 3
 """Nodes to which a change is forwarded. This misses 1 node in 17, which digests repair."""
 QUOTA_BYTES: Final = 8 * MIB
 """The limit for one owner's keys and values: every node holds them in memory."""
-MESSAGE_BYTES: Final = MIB
+MAX_MESSAGE_BYTES: Final = MIB
 """A soft limit: further deltas wait for the next round."""
-MOST_TOMBSTONES: Final = 1000
+MAX_TOMBSTONES: Final = 1000
 """Kept for an absent node. Beyond this, it gets a full resync when it returns."""
-NOTHING: Final = Revision(0, 0)
+ZERO_VERSION: Final = Revision(0, 0)
 
 Changes = Mapping[str, bytes | None]
 """New values by key; None means deleted."""
@@ -80,27 +80,27 @@ class Members:
 class _Records:
     """The records of one owner."""
 
-    __slots__ = ("collected", "rows", "size", "tombstones", "version")
+    __slots__ = ("collected", "rows", "size_bytes", "tombstones", "version")
 
     def __init__(self) -> None:
-        self.version = NOTHING
+        self.version = ZERO_VERSION
         self.collected = 0
         self.rows: dict[str, Row] = {}
         """Ordered by number, so that building a delta costs only its size."""
         self.tombstones: dict[str, int] = {}
-        self.size = 0
+        self.size_bytes = 0
 
     def set(self, key: str, row: Row | None) -> None:
         if (old := self.rows.pop(key, None)) is not None:
-            self.size -= _size(key, old.value)
+            self.size_bytes -= _record_bytes(key, old.value)
             self.tombstones.pop(key, None)
         if row is not None:
             self.rows[key] = row
-            self.size += _size(key, row.value)
+            self.size_bytes += _record_bytes(key, row.value)
             if row.value is None:
                 self.tombstones[key] = row.number
 
-    def after(self, number: int) -> list[Row]:
+    def rows_after(self, number: int) -> list[Row]:
         newer = takewhile(lambda row: row.number > number, reversed(self.rows.values()))
         return list(newer)[::-1]
 
@@ -124,15 +124,15 @@ class Replica:
         self._own = _Records()
         self._owners = {node: self._own}
         self._digest = 0
-        self._news: dict[str, Revision] = {}
+        self._unpushed: dict[str, Revision] = {}
         """Owners with unpushed changes, and their versions before those changes."""
-        self._met: dict[str, None] = {}
+        self._contacted: dict[str, None] = {}
         """Least recently contacted first."""
-        self._seen: dict[str, Revision] = {}
+        self._acked: dict[str, Revision] = {}
         """The version of this node's records that each peer has."""
 
     def versions(self) -> dict[str, Revision]:
-        return {id: one.version for id, one in self._owners.items() if one.version != NOTHING}
+        return {id: one.version for id, one in self._owners.items() if one.version != ZERO_VERSION}
 
     def rows(self, owner: str) -> Collection[Row]:
         return self._owners[owner].rows.values() if owner in self._owners else ()
@@ -141,139 +141,143 @@ class Replica:
         """Set the membership, which must include this node, and drop non-members' records."""
         self.members = members
         for owner in self._owners.keys() - members.ids:
-            self._apply(Delta(owner, NOTHING, 0, 0, ()))
-            del self._owners[owner], self._news[owner]
-        self._met = {id: None for id in self._met if id in members.ids}
-        self._seen = {id: seen for id, seen in self._seen.items() if id in members.ids}
+            self._apply_delta(Delta(owner, ZERO_VERSION, 0, 0, ()))
+            del self._owners[owner], self._unpushed[owner]
+        self._contacted = {id: None for id in self._contacted if id in members.ids}
+        self._acked = {id: seen for id, seen in self._acked.items() if id in members.ids}
 
     # --- This node's records -----------------------------------------------------------------------
 
     def write(self, changes: Changes) -> None:
         """Change this node's own records; raise StateFullError if they would exceed the quota."""
-        size, rows = self._own.size, self._own.rows
+        size, rows = self._own.size_bytes, self._own.rows
         for key, value in changes.items():
-            size += _size(key, value) - (_size(key, rows[key].value) if key in rows else 0)
+            size += _record_bytes(key, value) - (
+                _record_bytes(key, rows[key].value) if key in rows else 0
+            )
         if size > QUOTA_BYTES:
             raise StateFullError(
                 "this node's gossip quota is exceeded",
                 why=f"its records would take {size} bytes; the limit is {QUOTA_BYTES}",
                 remedy="delete unused VMs or images",
             )
-        self._advance(changes, self._own.collected)
+        self._apply_own_changes(changes, self._own.collected)
 
-    def collect(self) -> None:
+    def collect_tombstones(self) -> None:
         """Drop the tombstones that all members have seen."""
-        buried = list(self._own.tombstones.values())
-        if 0 < len(buried) <= MOST_TOMBSTONES:
-            others = (self._seen.get(id, NOTHING) for id in self.members.ids if id != self.node)
+        numbers = list(self._own.tombstones.values())
+        if 0 < len(numbers) <= MAX_TOMBSTONES:
+            others = (
+                self._acked.get(id, ZERO_VERSION) for id in self.members.ids if id != self.node
+            )
             seen = min(others, default=self._own.version)
-            buried = [number for number in buried if Revision(self._epoch, number) <= seen]
-        if buried:
-            self._advance({}, max(buried))
+            numbers = [number for number in numbers if Revision(self._epoch, number) <= seen]
+        if numbers:
+            self._apply_own_changes({}, max(numbers))
 
-    def _advance(self, changes: Changes, collected: int) -> None:
+    def _apply_own_changes(self, changes: Changes, collected: int) -> None:
         last = self._own.version.number
         rows = [Row(key, value, last + 1) for key, value in changes.items()]
-        self._apply(Delta(self.node, Revision(self._epoch, last + 1), last, collected, rows))
+        self._apply_delta(Delta(self.node, Revision(self._epoch, last + 1), last, collected, rows))
 
     # --- Peer selection----------------------------------------------------------------------------
 
-    def partners(self) -> list[str]:
+    def choose_partners(self) -> list[str]:
         """Choose the peers for a gossip round: some at random, plus the least recently contacted."""
-        found = self._draw(RANDOM_PARTNERS)
+        found = self._sample_peers(RANDOM_PARTNERS)
         for id in found:
-            self._meet(id)
+            self._mark_contacted(id)
         ids = self.members.ordered
         start = self._random.randrange(len(ids))
         turned = (ids[start - step] for step in range(len(ids)))
-        unmet = (id for id in turned if id != self.node and id not in self._met)
-        longest = next(unmet, None) or next(iter(self._met), None)
+        unmet = (id for id in turned if id != self.node and id not in self._contacted)
+        longest = next(unmet, None) or next(iter(self._contacted), None)
         if longest is not None and longest not in found:
             # Even if it does not respond, or a dead node would hold this slot forever.
-            self._meet(longest)
+            self._mark_contacted(longest)
             found.append(longest)
         return found
 
-    def push(self) -> tuple[list[str], Message]:
+    def next_push(self) -> tuple[list[str], Message]:
         """Return the recipients and the message for the changes since the last push."""
-        news, self._news = self._news, {}
+        news, self._unpushed = self._unpushed, {}
         if len(self.members.ids) <= OWNER_FANOUT + 1:
             news = {id: before for id, before in news.items() if id == self.node}
         if not news:
             return [], Message()
         fanout = OWNER_FANOUT if self.node in news else FANOUT
-        return self._draw(fanout), Message(deltas=self._deltas(news, news))
+        return self._sample_peers(fanout), Message(deltas=self._deltas_since(news, news))
 
-    def _draw(self, count: int) -> list[str]:
+    def _sample_peers(self, count: int) -> list[str]:
         ids = self.members.ordered
         drawn = self._random.sample(ids, min(count + 1, len(ids)))
         return [id for id in drawn if id != self.node][:count]
 
-    def _meet(self, peer: str) -> None:
-        self._met.pop(peer, None)
+    def _mark_contacted(self, peer: str) -> None:
+        self._contacted.pop(peer, None)
         if peer in self.members.ids:
-            self._met[peer] = None
+            self._contacted[peer] = None
 
     # --- Push/pull - -------------------------------------------------------------------------------
 
-    def opening(self) -> Message:
+    def digest_message(self) -> Message:
         return Message(self._digest.to_bytes(16))
 
-    def answer(self, peer: str, asked: Message) -> Message:
+    def handle_request(self, peer: str, request: Message) -> Message:
         """Apply a peer's gossip request and return the response."""
-        lacking = self._hear(peer, asked)
-        if asked.digest is None:
+        lacking = self._merge_message(peer, request)
+        if request.digest is None:
             return Message(deltas=lacking)
-        self._meet(peer)
-        own = self.opening()
-        return own if own.digest == asked.digest else Message(versions=self.versions())
+        self._mark_contacted(peer)
+        own = self.digest_message()
+        return own if own.digest == request.digest else Message(versions=self.versions())
 
-    def follow_up(self, peer: str, answer: Message) -> Message | None:
+    def handle_response(self, peer: str, response: Message) -> Message | None:
         """Apply a peer's gossip response and return the next request, if any."""
-        lacking = self._hear(peer, answer)
-        return None if answer.versions is None else Message(None, self.versions(), lacking)
+        lacking = self._merge_message(peer, response)
+        return None if response.versions is None else Message(None, self.versions(), lacking)
 
-    def _hear(self, peer: str, message: Message) -> list[Delta]:
+    def _merge_message(self, peer: str, message: Message) -> list[Delta]:
         """Apply a message's deltas; return those that *peer* lacks, if it sent its versions."""
         for delta in message.deltas:
-            if self._fits(delta):
-                self._apply(delta)
+            if self._is_applicable(delta):
+                self._apply_delta(delta)
         if message.versions is None:
-            if message.digest == self.opening().digest:
-                self._seen[peer] = self._own.version
+            if message.digest == self.digest_message().digest:
+                self._acked[peer] = self._own.version
             return []
-        seen = self._seen[peer] = message.versions.get(self.node, NOTHING)
+        seen = self._acked[peer] = message.versions.get(self.node, ZERO_VERSION)
         if seen > self._own.version:
             # From an earlier run, perhaps with a fast clock. Randomise to keep epochs unique.
             self._epoch = max(self._epoch, seen.epoch + self._random.randrange(1, 1 << 32))
-            self._advance({}, self._own.collected)
-        return self._deltas((id for id in self._owners if id != peer), message.versions)
+            self._apply_own_changes({}, self._own.collected)
+        return self._deltas_since((id for id in self._owners if id != peer), message.versions)
 
-    def _deltas(self, owners: Iterable[str], known: Mapping[str, Revision]) -> list[Delta]:
+    def _deltas_since(self, owners: Iterable[str], known: Mapping[str, Revision]) -> list[Delta]:
         found = []
         size = 0
         for owner in owners:
-            records, has = self._owners[owner], known.get(owner, NOTHING)
+            records, has = self._owners[owner], known.get(owner, ZERO_VERSION)
             if has >= records.version:
                 continue
             follows = has.epoch == records.version.epoch and has.number >= records.collected
             after = has.number if follows else 0
-            rows = records.after(after)
+            rows = records.rows_after(after)
             found.append(Delta(owner, records.version, after, records.collected, rows))
             size += sum(len(row.key) + len(row.value or b"") for row in rows)
-            if size >= MESSAGE_BYTES:
+            if size >= MAX_MESSAGE_BYTES:
                 break
         return found
 
-    def _fits(self, delta: Delta) -> bool:
+    def _is_applicable(self, delta: Delta) -> bool:
         """Return whether *delta* is newer than the replica and leaves no gap."""
         if delta.owner == self.node or delta.owner not in self.members.ids:
             return False
-        has = self._owners[delta.owner].version if delta.owner in self._owners else NOTHING
-        begins = Revision(delta.version.epoch, delta.after) if delta.after else NOTHING
+        has = self._owners[delta.owner].version if delta.owner in self._owners else ZERO_VERSION
+        begins = Revision(delta.version.epoch, delta.after) if delta.after else ZERO_VERSION
         return begins <= has < delta.version
 
-    def _apply(self, delta: Delta) -> None:
+    def _apply_delta(self, delta: Delta) -> None:
         owner = delta.owner
         records = self._owners.setdefault(owner, _Records())
         rows = {row.key: row for row in sorted(delta.rows, key=lambda row: row.number)}
@@ -287,18 +291,18 @@ class Replica:
             records.set(key, new)
         for key in [key for key, number in records.tombstones.items() if number <= delta.collected]:
             records.set(key, None)
-        self._news.setdefault(owner, records.version)
-        self._digest ^= _hash(owner, records.version) ^ _hash(owner, delta.version)
+        self._unpushed.setdefault(owner, records.version)
+        self._digest ^= _hash_version(owner, records.version) ^ _hash_version(owner, delta.version)
         records.version, records.collected = delta.version, delta.collected
         self._changed(owner, changes)
 
 
-def _size(key: str, value: bytes | None) -> int:
+def _record_bytes(key: str, value: bytes | None) -> int:
     return 0 if value is None else len(key) + len(value)
 
 
-def _hash(owner: str, version: Revision) -> int:
-    if version == NOTHING:
+def _hash_version(owner: str, version: Revision) -> int:
+    if version == ZERO_VERSION:
         return 0
     text = f"{owner} {version.epoch} {version.number}"
     return int.from_bytes(blake2b(text.encode(), digest_size=16).digest())

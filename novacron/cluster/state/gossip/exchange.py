@@ -11,7 +11,14 @@ from typing import Final
 import trio
 
 from novacron.cluster.state.gossip import wire
-from novacron.cluster.state.gossip.core import EVERY, GATHER, Changes, Members, Message, Replica
+from novacron.cluster.state.gossip.core import (
+    GOSSIP_INTERVAL_SECONDS,
+    PUSH_INTERVAL_SECONDS,
+    Changes,
+    Members,
+    Message,
+    Replica,
+)
 from novacron.cluster.state.messages import GOSSIP, REST
 from novacron.errors import NovaCronError
 from novacron.network import Network
@@ -26,9 +33,9 @@ _EXCHANGES: Final = Counter(
     "Gossip digests and pushes sent by this node, by outcome.",
     ("outcome",),
 )
-WITHIN: Final = 10.0
-AT_ONCE: Final = 4
-LONGEST_PAUSE: Final = 15.0
+REQUEST_TIMEOUT_SECONDS: Final = 10.0
+MAX_EXCHANGES_PER_PEER: Final = 4
+MAX_BACKOFF_SECONDS: Final = 15.0
 """For a peer that does not respond, or whose release lacks gossip."""
 
 
@@ -47,18 +54,18 @@ class Exchange:
         self, node: str, network: Network, changed: Callable[[str, Changes], None]
     ) -> None:
         self.epoch = time.time_ns() // 1000
-        self.replica = Replica(node, self.epoch, Random(), self._note)
+        self.replica = Replica(node, self.epoch, Random(), self._on_change)
         self._network = network
         self._changed = changed
         self._fragments = Fragments(REST)
         self._peers: dict[str, _Peer] = {}
-        self._news = trio.Event()
+        self._has_changes = trio.Event()
         self.handlers: Mapping[str, RequestHandler] = {
-            GOSSIP: self._answer,
-            REST: self._fragments.tell_rest,
+            GOSSIP: self._handle_request,
+            REST: self._fragments.serve_fragment,
         }
 
-    def others(self) -> list[str]:
+    def refresh_peers(self) -> list[str]:
         """Sync the gossip membership with the network and return the other members' ids."""
         own = self.replica.node
         ids = {row["node_id"] for row in self._network.nodes()} - {own}
@@ -67,63 +74,67 @@ class Exchange:
             self.replica.set_members(Members([own, *ids]))
         return sorted(ids)
 
-    def connected(self) -> list[str]:
-        return [id for id in self.others() if self._network.session(id) is not None]
+    def connected_peers(self) -> list[str]:
+        return [id for id in self.refresh_peers() if self._network.session(id) is not None]
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._push, nursery)
+            nursery.start_soon(self._push_loop, nursery)
             while True:
-                self.others()
-                self.replica.collect()
-                self._start(nursery, self.replica.partners(), self.replica.opening())
-                await trio.sleep(EVERY)
+                self.refresh_peers()
+                self.replica.collect_tombstones()
+                self._start_exchanges(
+                    nursery, self.replica.choose_partners(), self.replica.digest_message()
+                )
+                await trio.sleep(GOSSIP_INTERVAL_SECONDS)
 
-    async def merge(self, peers: Iterable[str], within: float) -> dict[str, str]:
+    async def sync_with(self, peers: Iterable[str], within: float) -> dict[str, str]:
         """Fetch the latest records from *peers*; return an error message for each that failed."""
         failures = dict.fromkeys(peers, f"timed out after {within:g} s")
 
-        async def ask(peer: str) -> None:
-            failures[peer] = await self._exchange(peer, self.replica.opening())
+        async def sync_peer(peer: str) -> None:
+            failures[peer] = await self._exchange(peer, self.replica.digest_message())
 
         with trio.move_on_after(within):
             async with trio.open_nursery() as nursery:
                 for peer in failures:
-                    nursery.start_soon(ask, peer)
+                    nursery.start_soon(sync_peer, peer)
         return {peer: why for peer, why in failures.items() if why}
 
-    def _note(self, owner: str, changes: Changes) -> None:
-        self._news.set()
+    def _on_change(self, owner: str, changes: Changes) -> None:
+        self._has_changes.set()
         self._changed(owner, changes)
 
-    async def _push(self, nursery: trio.Nursery) -> None:
+    async def _push_loop(self, nursery: trio.Nursery) -> None:
         while True:
-            await self._news.wait()
-            self._news = trio.Event()
-            ids, message = self.replica.push()
+            await self._has_changes.wait()
+            self._has_changes = trio.Event()
+            ids, message = self.replica.next_push()
             if ids:
-                self._start(nursery, ids, message)
-                await trio.sleep(GATHER)
+                self._start_exchanges(nursery, ids, message)
+                await trio.sleep(PUSH_INTERVAL_SECONDS)
 
-    def _start(self, nursery: trio.Nursery, ids: Iterable[str], message: Message) -> None:
+    def _start_exchanges(self, nursery: trio.Nursery, ids: Iterable[str], message: Message) -> None:
         for id in ids:
             peer = self._peers[id]
-            if peer.under_way < AT_ONCE and peer.not_before <= trio.current_time():
+            if peer.under_way < MAX_EXCHANGES_PER_PEER and peer.not_before <= trio.current_time():
                 peer.under_way += 1
-                nursery.start_soon(self._tell, id, peer, message)
+                nursery.start_soon(self._exchange_with_backoff, id, peer, message)
 
-    async def _tell(self, id: str, peer: _Peer, message: Message) -> None:
+    async def _exchange_with_backoff(self, id: str, peer: _Peer, message: Message) -> None:
         failure = await self._exchange(id, message)
         peer.under_way -= 1
-        peer.pause = min(LONGEST_PAUSE, 2 * peer.pause or EVERY) if failure else 0.0
+        peer.pause = (
+            min(MAX_BACKOFF_SECONDS, 2 * peer.pause or GOSSIP_INTERVAL_SECONDS) if failure else 0.0
+        )
         peer.not_before = trio.current_time() + peer.pause
 
     async def _exchange(self, peer: str, message: Message) -> str:
         """Run one gossip exchange with *peer*; return an error message, or "" on success."""
         try:
             session = self._network.session(peer) or await self._network.reach(peer)
-            if (second := await self._ask(session, message)) is not None:
-                await self._ask(session, second)
+            if (second := await self._send_request(session, message)) is not None:
+                await self._send_request(session, second)
         except NovaCronError as exc:
             logger.debug("gossip with node %s failed: %s", peer, exc)
             _EXCHANGES.inc("failed")
@@ -131,17 +142,21 @@ class Exchange:
         _EXCHANGES.inc("answered")
         return ""
 
-    async def _ask(self, session: PeerSession, message: Message) -> Message | None:
-        body = self._fragments.first(session, wire.encode(message))
-        said = await session.request(GOSSIP, body, within=WITHIN)
-        answer = wire.decode(await self._fragments.whole(session, said, WITHIN))
-        return self.replica.follow_up(session.node_id, answer)
+    async def _send_request(self, session: PeerSession, message: Message) -> Message | None:
+        body = self._fragments.split(session, wire.encode(message))
+        first = await session.request(GOSSIP, body, within=REQUEST_TIMEOUT_SECONDS)
+        response = wire.decode(
+            await self._fragments.reassemble(session, first, REQUEST_TIMEOUT_SECONDS)
+        )
+        return self.replica.handle_response(session.node_id, response)
 
-    async def _answer(self, session: PeerSession, body: bytes) -> bytes:
-        asked = wire.decode(await self._fragments.whole(session, body, WITHIN))
+    async def _handle_request(self, session: PeerSession, body: bytes) -> bytes:
+        request = wire.decode(
+            await self._fragments.reassemble(session, body, REQUEST_TIMEOUT_SECONDS)
+        )
         if (peer := self._peers.get(session.node_id)) is None:
-            self.others()
+            self.refresh_peers()
         else:
             peer.pause = peer.not_before = 0.0
-        answer = self.replica.answer(session.node_id, asked)
-        return self._fragments.first(session, wire.encode(answer))
+        response = self.replica.handle_request(session.node_id, request)
+        return self._fragments.split(session, wire.encode(response))

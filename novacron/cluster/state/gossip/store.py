@@ -14,11 +14,11 @@ from typing import Final, Self
 
 import trio
 
-from novacron.cluster.state.errors import StateAwayError, StateInvalidError
+from novacron.cluster.state.errors import StateInvalidError, StateUnavailableError
 from novacron.cluster.state.gossip.core import Changes
 from novacron.cluster.state.gossip.exchange import Exchange
 from novacron.cluster.state.store import (
-    WITHIN,
+    DEFAULT_TIMEOUT_SECONDS,
     Change,
     Delete,
     Entry,
@@ -30,12 +30,12 @@ from novacron.cluster.state.store import (
     StateStore,
     check_commit,
     check_key,
-    compacted,
+    compacted_error,
 )
 from novacron.network import Network
 
 PREFIX: Final = "gossip/"
-KEPT: Final = 256
+MAX_RETAINED_COMMITS: Final = 256
 """Watch history. Small, since it pins old values and listing again is a local operation."""
 
 
@@ -50,29 +50,29 @@ def owner_of(key: str) -> str:
 
 class GossipStore(StateStore):
     def __init__(self, node: str, network: Network) -> None:
-        self.own = prefix_of(node)
-        self.exchange = Exchange(node, network, self._changed)
+        self.own_prefix = prefix_of(node)
+        self.exchange = Exchange(node, network, self._apply_changes)
         self._revision = Revision(self.exchange.epoch, 0)
         self._entries: dict[str, dict[str, Entry]] = {}
         """By owner and key."""
-        self._history: deque[Sequence[Change]] = deque(maxlen=KEPT)
+        self._history: deque[Sequence[Change]] = deque(maxlen=MAX_RETAINED_COMMITS)
         self._watchers = trio.lowlevel.ParkingLot()
 
     async def get(
-        self, key: str, reads: Reads = "linearizable", *, within: float = WITHIN
+        self, key: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Entry | None:
         check_key(key)
-        await self._catch_up(key, reads, within)
+        await self._sync_with_owners(key, reads, within)
         return self._entry(key)
 
     async def list(
-        self, prefix: str, reads: Reads = "linearizable", *, within: float = WITHIN
+        self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
-        await self._catch_up(prefix, reads, within)
+        await self._sync_with_owners(prefix, reads, within)
         entries = (
             entry
             for owner, owned in self._entries.items()
-            if _concerns(prefix, owner)
+            if _prefix_overlaps_owner(prefix, owner)
             for key, entry in owned.items()
             if key.startswith(prefix)
         )
@@ -83,14 +83,14 @@ class GossipStore(StateStore):
         expected: Sequence[Expect],
         changes: Sequence[Put | Delete],
         *,
-        within: float = WITHIN,
+        within: float = DEFAULT_TIMEOUT_SECONDS,
     ) -> Revision | None:
         check_commit(expected, changes)
         for item in (*expected, *changes):
-            if not item.key.startswith(self.own):
+            if not item.key.startswith(self.own_prefix):
                 raise StateInvalidError(
                     f"{item.key} is not owned by this node",
-                    why=f"gossip writes accept only keys that start with {self.own}",
+                    why=f"gossip writes accept only keys that start with {self.own_prefix}",
                 )
         await trio.lowlevel.checkpoint()
         for key, revision in expected:
@@ -99,7 +99,9 @@ class GossipStore(StateStore):
                 return None
         self.exchange.replica.write(
             {
-                change.key.removeprefix(self.own): change.value if isinstance(change, Put) else None
+                change.key.removeprefix(self.own_prefix): change.value
+                if isinstance(change, Put)
+                else None
                 for change in changes
             }
         )
@@ -115,7 +117,7 @@ class GossipStore(StateStore):
             await self._watchers.park()
         kept, behind = len(self._history), self._revision.number - after.number
         if after.epoch != self._revision.epoch or not 0 < behind <= kept:
-            raise compacted(prefix, after)
+            raise compacted_error(prefix, after)
         commits = islice(self._history, kept - behind, None)
         found = [change for commit in commits for change in commit if change.key.startswith(prefix)]
         return found, self._revision
@@ -123,20 +125,20 @@ class GossipStore(StateStore):
     def _entry(self, key: str) -> Entry | None:
         return self._entries.get(owner_of(key), {}).get(key)
 
-    async def _catch_up(self, prefix: str, reads: Reads, within: float) -> None:
+    async def _sync_with_owners(self, prefix: str, reads: Reads, within: float) -> None:
         await trio.lowlevel.checkpoint()
         if reads == "eventual":
             return
-        owners = [id for id in self.exchange.others() if _concerns(prefix, id)]
-        if failures := await self.exchange.merge(owners, within):
+        owners = [id for id in self.exchange.refresh_peers() if _prefix_overlaps_owner(prefix, id)]
+        if failures := await self.exchange.sync_with(owners, within):
             owner, why = min(failures.items())
-            raise StateAwayError(
+            raise StateUnavailableError(
                 f"cannot read {prefix} from its owner",
                 why=f"node {owner[:8]}: {why}",
                 remedy="run `novacron nodes` to see which peers can reach that node",
             )
 
-    def _changed(self, owner: str, changes: Changes) -> None:
+    def _apply_changes(self, owner: str, changes: Changes) -> None:
         revision = self._revision = Revision(self._revision.epoch, self._revision.number + 1)
         made = [Change(prefix_of(owner) + key, value, revision) for key, value in changes.items()]
         entries = self._entries.setdefault(owner, {})
@@ -151,7 +153,7 @@ class GossipStore(StateStore):
         self._watchers.unpark_all()
 
 
-def _concerns(prefix: str, owner: str) -> bool:
+def _prefix_overlaps_owner(prefix: str, owner: str) -> bool:
     return prefix.startswith(prefix_of(owner)) or prefix_of(owner).startswith(prefix)
 
 

@@ -22,35 +22,48 @@ def encode(message: Message) -> bytes:
 def decode(body: bytes) -> Message:
     """Parse a gossip message; raise StateInvalidError if it is malformed."""
     try:
-        found = _a(dict, msgpack.unpackb(body))
+        found = _expect_type(dict, msgpack.unpackb(body))
         digest, versions = found["digest"], found["versions"]
         if versions is not None:
-            versions = {_a(str, id): _version(*one) for id, one in _a(dict, versions).items()}
-        deltas = [_delta(*delta[:5]) for delta in found["deltas"]]
-        return Message(None if digest is None else _a(bytes, digest), versions, deltas)
+            versions = {
+                _expect_type(str, id): _parse_version(*one)
+                for id, one in _expect_type(dict, versions).items()
+            }
+        deltas = [_parse_delta(*delta[:5]) for delta in found["deltas"]]
+        return Message(None if digest is None else _expect_type(bytes, digest), versions, deltas)
     except (KeyError, TypeError, ValueError, msgpack.UnpackException) as exc:
         raise StateInvalidError("a peer sent an invalid gossip message", why=str(exc)) from exc
 
 
-def _delta(owner: Any, version: Any, after: Any, collected: Any, rows: Any) -> Delta:
+def _parse_delta(owner: Any, version: Any, after: Any, collected: Any, rows: Any) -> Delta:
     read = [
-        Row(_a(str, key), None if value is None else _a(bytes, value), _number(number))
+        Row(
+            _expect_type(str, key),
+            None if value is None else _expect_type(bytes, value),
+            _parse_number(number),
+        )
         for key, value, number, *_ in rows
     ]
-    return Delta(_a(str, owner), _version(*version), _number(after), _number(collected), read)
+    return Delta(
+        _expect_type(str, owner),
+        _parse_version(*version),
+        _parse_number(after),
+        _parse_number(collected),
+        read,
+    )
 
 
-def _version(epoch: Any, number: Any) -> Revision:
-    return Revision(_number(epoch), _number(number))
+def _parse_version(epoch: Any, number: Any) -> Revision:
+    return Revision(_parse_number(epoch), _parse_number(number))
 
 
-def _number(value: Any) -> int:
-    if not 0 <= _a(int, value) < 1 << 62:
+def _parse_number(value: Any) -> int:
+    if not 0 <= _expect_type(int, value) < 1 << 62:
         raise ValueError("a number is out of range")
     return int(value)
 
 
-def _a(kind: type[T], value: Any) -> T:
+def _expect_type(kind: type[T], value: Any) -> T:
     if not isinstance(value, kind):
         raise TypeError(f"expected {kind.__name__}, got {type(value).__name__}")
     return value

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from novacron.address import is_address, join_address, split_address
-from novacron.cluster.state.etcd.member import Seat
+from novacron.cluster.state.etcd.member import MemberInfo
 from novacron.cluster.state.messages import About, Keepers, Seating
 from novacron.cluster.state.voters.process import Proxy
 from novacron.errors import NovaCronError
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("novacron.state")
 
-CHECK_EVERY_SECONDS: Final = 3.0
-ANSWER_SECONDS: Final = 10.0
+CHECK_INTERVAL_SECONDS: Final = 3.0
+REQUEST_TIMEOUT_SECONDS: Final = 10.0
 REPORT_VALID_SECONDS: Final = 10.0
 _SCHEME: Final = "https://"
 
 
-class Addresses:
+class PeerUrlUpdater:
     def __init__(self, service: Service, security: Security) -> None:
         self._service = service
         self._security = security
@@ -47,27 +47,32 @@ class Addresses:
                     await self.check(nursery)
                 except (NovaCronError, OSError, trio.TooSlowError) as exc:
                     logger.debug("cannot check the voters' addresses: %r", exc)
-                await trio.sleep(CHECK_EVERY_SECONDS)
+                await trio.sleep(CHECK_INTERVAL_SECONDS)
 
     async def check(self, nursery: trio.Nursery) -> None:
         service, voter = self._service, self._voter
-        keepers, seating = service.keepers.current, voter.seating
+        keepers, seating = service.voter_list.current, voter.member_config
         if seating is None:
             voter.proxy = None
         if self._relay is not None and voter.proxy is None and not voter.uses_proxy:
             self._relay = None
             self._relaying.cancel()
-        if keepers is None or seating is None or service.file is not None or not voter.has_data:
+        if (
+            keepers is None
+            or seating is None
+            or service.active_file is not None
+            or not voter.has_data
+        ):
             return
         if await self._rebind(seating) or not voter.running:
             return
-        has_leader = service.about().state == "serves"
+        has_leader = service.status_report().state == "serves"
         # Two checks without a leader, to ignore an ordinary election or start-up.
         stranded, self._had_leader = not (has_leader or self._had_leader), has_leader
-        if not (has_leader and service.growth.leads):
+        if not (has_leader and service.reconciler.is_leader):
             # Another leader may change etcd's list meanwhile.
             self._agreed = {}
-        if not (stranded or service.growth.leads or self._relay is not None):
+        if not (stranded or service.reconciler.is_leader or self._relay is not None):
             return
         bound = await self._bound_urls(keepers)
         if has_leader and self._relay is None and bound == self._agreed:
@@ -82,28 +87,31 @@ class Addresses:
             # A late report must not send etcd back to the old address. New addresses need routes
             # too, since etcd uses one as soon as it learns it.
             last = self._last_bound = self._last_bound | bound
-            self._relay.routes = {_address(url): _address(url) for url in last.values()} | {
-                _address(row.peer_url): _address(last.get(row.id, row.peer_url)) for row in rows
+            self._relay.routes = {
+                _url_to_address(url): _url_to_address(url) for url in last.values()
+            } | {
+                _url_to_address(row.peer_url): _url_to_address(last.get(row.id, row.peer_url))
+                for row in rows
             }
         if has_leader and not moved:
             # etcd is restarted without the proxy, one voter at a time.
             self._agreed, voter.proxy = bound, None
-        elif has_leader and service.growth.leads:
+        elif has_leader and service.reconciler.is_leader:
             await self._update_members(rows, moved)
 
     async def _rebind(self, seating: Seating) -> bool:
         """Restart etcd on the node's new address, if it has changed; return whether it had."""
-        url = self._service.ability.url
+        url = self._service.eligibility.url
         if not url:
             return False
         host, (old_host, port) = (
-            split_address(_address(url))[0],
-            split_address(_address(seating.url)),
+            split_address(_url_to_address(url))[0],
+            split_address(_url_to_address(seating.url)),
         )
         if host == old_host:
             return False
         logger.warning("this node's address changed; moving etcd from %s to %s", old_host, host)
-        await self._voter.note(seating._replace(url=_SCHEME + join_address(host, port)))
+        await self._voter.save_config(seating._replace(url=_SCHEME + join_address(host, port)))
         self._voter.restart()
         return True
 
@@ -111,34 +119,37 @@ class Addresses:
         """Return the peer URL that each responding member reports, by member id."""
         service = self._service
         nodes = (*keepers.nodes, *keepers.copies)
-        if not service.growth.leads:
+        if not service.reconciler.is_leader:
             # The leader collects reports anyway.
-            await service.keepers.survey(nodes)
+            await service.voter_list.collect_reports(nodes)
         oldest = trio.current_time() - REPORT_VALID_SECONDS
         reports: list[About] = [
             about
-            for node, (about, at) in service.keepers.heard.items()
+            for node, (about, at) in service.voter_list.reports.items()
             if node in nodes and at > oldest
         ]
         return {
             about.member: about.bound_url
-            for about in (*reports, service.about())
-            if about.bound_url.startswith(_SCHEME) and is_address(_address(about.bound_url))
+            for about in (*reports, service.status_report())
+            if about.bound_url.startswith(_SCHEME) and is_address(_url_to_address(about.bound_url))
         }
 
-    def _read_members(self, url: str) -> list[Seat]:
+    def _read_members(self, url: str) -> list[MemberInfo]:
         """List etcd's members through the peer port, which works without a quorum. Blocks."""
         from novacron.cluster.state.voters.relay import member_context
 
         connection = http.client.HTTPSConnection(
-            *split_address(_address(url)),
-            timeout=ANSWER_SECONDS,
+            *split_address(_url_to_address(url)),
+            timeout=REQUEST_TIMEOUT_SECONDS,
             context=member_context(self._security),
         )
         try:
             connection.request("GET", "/members")
             rows = json.load(connection.getresponse())
-            return [Seat(row["id"], row.get("name", ""), row["peerURLs"][0], False) for row in rows]
+            return [
+                MemberInfo(row["id"], row.get("name", ""), row["peerURLs"][0], False)
+                for row in rows
+            ]
         except (http.client.HTTPException, ValueError, LookupError, TypeError) as exc:
             raise OSError(f"cannot list etcd members: {exc!r}") from exc
         finally:
@@ -161,17 +172,17 @@ class Addresses:
         self._relay, self._voter.proxy = relay, Proxy(url, relay.authority)
         self._voter.restart()
 
-    async def _update_members(self, rows: list[Seat], moved: dict[int, str]) -> None:
+    async def _update_members(self, rows: list[MemberInfo], moved: dict[int, str]) -> None:
         taken = {row.peer_url for row in rows}
         free = {id: url for id, url in moved.items() if url not in taken}
         if not free:
             # Members swapped addresses and etcd forbids duplicates, so park one on a dummy port.
             id, url = next(iter(moved.items()))
-            free = {id: _SCHEME + join_address(split_address(_address(url))[0], 1)}
+            free = {id: _SCHEME + join_address(split_address(_url_to_address(url))[0], 1)}
         for id, url in free.items():
-            await self._voter.member.update(id, url)
+            await self._voter.member.update_peer_url(id, url)
             logger.info("updated the peer URL of etcd member %x to %s", id, url)
 
 
-def _address(url: str) -> str:
+def _url_to_address(url: str) -> str:
     return url.removeprefix(_SCHEME)

@@ -12,14 +12,14 @@ from typing import Final, Literal
 
 from novacron.record import Record
 
-REPLACED_AFTER: Final = 600.0
+REPLACE_AFTER_SECONDS: Final = 600.0
 """How long a voter may be down before another node replaces it."""
-REMOVED_KEPT_SECONDS: Final = 900.0
+REMOVAL_GRACE_SECONDS: Final = 900.0
 """How long one of three voters stays a member after `node remove`, if no node can replace it.
 
 Fail-over needs three voters, and the node's lease may run for another ten minutes.
 """
-EVEN_FOR: Final = 60.0
+MAX_EVEN_SECONDS: Final = 60.0
 """How long the number of voters may stay even while waiting for the next one."""
 
 
@@ -28,19 +28,19 @@ class Node(Record):
 
     id: str
     name: str
-    away: float
+    down_seconds: float
     """Time since it last responded; 0 if it is up."""
     why_not: str = ""
     """Why it cannot vote; empty if it can."""
 
 
-class Seat(Record):
+class MemberState(Record):
     """An etcd member as seen by the leader."""
 
     node: str
     learner: bool
     started: bool
-    away: float
+    down_seconds: float
     """Time since it last served; 0 if it is serving."""
     gone: bool = False
     """Its node has left the cluster or lost its data."""
@@ -49,7 +49,7 @@ class Seat(Record):
 
     @property
     def up(self) -> bool:
-        return self.away == 0 and not self.gone
+        return self.down_seconds == 0 and not self.gone
 
 
 class Step(Record):
@@ -60,7 +60,12 @@ class Step(Record):
 
 
 def next_step(
-    own: str, nodes: Sequence[Node], seats: Sequence[Seat], *, wanted: int, even_for: float
+    own: str,
+    nodes: Sequence[Node],
+    members: Sequence[MemberState],
+    *,
+    max_voters: int,
+    even_seconds: float,
 ) -> Step:
     """Plan the next etcd membership change, for the leader *own*.
 
@@ -69,150 +74,170 @@ def next_step(
       max_voters: 1, 3 or 5.
       even_seconds: How long the number of voters has been even.
     """
-    if not seats:
-        return _begin(own, nodes, wanted)
-    seated = {seat.node for seat in seats}
-    voters = [seat for seat in seats if not seat.learner]
-    if not has_majority(seats):
-        return _none("cannot reach a quorum")
-    able = [node.id for node in nodes if not node.why_not and not node.away]
-    spare = [node for node in able if node not in seated]
-    removal = _removal(own, voters, spare, seats, even_for)
+    if not members:
+        return _plan_first_member(own, nodes, max_voters)
+    member_ids = {member.node for member in members}
+    voters = [member for member in members if not member.learner]
+    if not has_quorum(members):
+        return _no_step("cannot reach a quorum")
+    eligible = [node.id for node in nodes if not node.why_not and not node.down_seconds]
+    spare = [node for node in eligible if node not in member_ids]
+    removal = _plan_removal(own, voters, spare, members, even_seconds)
     if removal is not None:
         return removal
-    if len(voters) > wanted:
-        return Step("remove", _least(own, voters), f"dwcp.ass.voters is {wanted}")
-    reliable = [seat for seat in voters if not seat.gone and seat.away < REPLACED_AFTER]
-    goal = _goal(len(reliable) + len(spare) + _learners_up(seats), wanted)
-    for seat in seats:
-        if seat.learner:
-            return _with_learner(seat, len(voters), goal, spare)
+    if len(voters) > max_voters:
+        return Step("remove", _voter_to_remove(own, voters), f"dwcp.ass.voters is {max_voters}")
+    reliable = [
+        member
+        for member in voters
+        if not member.gone and member.down_seconds < REPLACE_AFTER_SECONDS
+    ]
+    goal = _target_voter_count(len(reliable) + len(spare) + _count_learners_up(members), max_voters)
+    for member in members:
+        if member.learner:
+            return _plan_for_learner(member, len(voters), goal, spare)
     if len(voters) < goal and spare:
         return Step("add", spare[0], f"the cluster should have {goal} voters")
     if len(voters) % 2 == 0:
-        return _made_odd(own, voters, even_for)
-    if len(voters) == 1 and spare and wanted > 1:
+        return _plan_odd_voter_count(own, voters, even_seconds)
+    if len(voters) == 1 and spare and max_voters > 1:
         return Step("add", spare[0], "the cluster state should have a replica on a second node")
-    return _none(_why_no_more(nodes, seated, len(voters), wanted))
+    return _no_step(_why_no_more_voters(nodes, member_ids, len(voters), max_voters))
 
 
-def has_majority(seats: Sequence[Seat]) -> bool:
+def has_quorum(members: Sequence[MemberState]) -> bool:
     """Return whether a majority of the voters is up."""
-    voters = [seat.up for seat in seats if not seat.learner]
+    voters = [member.up for member in members if not member.learner]
     return 2 * sum(voters) > len(voters)
 
 
-def _begin(own: str, nodes: Sequence[Node], wanted: int) -> Step:
-    if wanted == 1:
-        return _none("dwcp.ass.voters is 1")
+def _plan_first_member(own: str, nodes: Sequence[Node], max_voters: int) -> Step:
+    if max_voters == 1:
+        return _no_step("dwcp.ass.voters is 1")
     for node in nodes:
         if node.id == own and node.why_not:
-            return _none(f"{node.name} cannot vote: {node.why_not}")
-    if any(node.id != own and not node.away and not node.why_not for node in nodes):
+            return _no_step(f"{node.name} cannot vote: {node.why_not}")
+    if any(node.id != own and not node.down_seconds and not node.why_not for node in nodes):
         return Step("found", own, "a second node can replicate the cluster state")
-    return _none(_why_no_more(nodes, {own}, 1, 3))
+    return _no_step(_why_no_more_voters(nodes, {own}, 1, 3))
 
 
-def _removal(
+def _plan_removal(
     own: str,
-    voters: Sequence[Seat],
+    voters: Sequence[MemberState],
     spare: Sequence[str],
-    seats: Sequence[Seat],
-    even_for: float,
+    members: Sequence[MemberState],
+    even_seconds: float,
 ) -> Step | None:
-    for seat in seats:
-        if seat.node == own:
+    for member in members:
+        if member.node == own:
             continue
-        if seat.gone:
-            return Step("remove", seat.node, "the node left the cluster or lost its data")
-        if seat.removed and (
-            spare or seat.learner or len(voters) != 3 or seat.away >= REMOVED_KEPT_SECONDS
+        if member.gone:
+            return Step("remove", member.node, "the node left the cluster or lost its data")
+        if member.removed and (
+            spare
+            or member.learner
+            or len(voters) != 3
+            or member.down_seconds >= REMOVAL_GRACE_SECONDS
         ):
-            return Step("remove", seat.node, "the node was removed from the cluster")
-        if seat.away >= REPLACED_AFTER and (seat.learner or (spare and len(voters) > 1)):
-            return Step("remove", seat.node, f"the node has been down for {seat.away:.0f} s")
-        if seat.learner and seat.away and len(voters) % 2 == 0 and even_for >= EVEN_FOR:
+            return Step("remove", member.node, "the node was removed from the cluster")
+        if member.down_seconds >= REPLACE_AFTER_SECONDS and (
+            member.learner or (spare and len(voters) > 1)
+        ):
             return Step(
-                "remove", seat.node, "the learner is down, leaving an even number of voters"
+                "remove", member.node, f"the node has been down for {member.down_seconds:.0f} s"
+            )
+        if (
+            member.learner
+            and member.down_seconds
+            and len(voters) % 2 == 0
+            and even_seconds >= MAX_EVEN_SECONDS
+        ):
+            return Step(
+                "remove", member.node, "the learner is down, leaving an even number of voters"
             )
     return None
 
 
-def _goal(able: int, wanted: int) -> int:
-    return max(size for size in (1, 3, 5) if size == 1 or (size <= able and size <= wanted))
+def _target_voter_count(eligible: int, max_voters: int) -> int:
+    return max(size for size in (1, 3, 5) if size == 1 or (size <= eligible and size <= max_voters))
 
 
-def _learners_up(seats: Sequence[Seat]) -> int:
-    return sum(seat.learner and seat.up for seat in seats)
+def _count_learners_up(members: Sequence[MemberState]) -> int:
+    return sum(member.learner and member.up for member in members)
 
 
-def _with_learner(seat: Seat, voters: int, goal: int, spare: Sequence[str]) -> Step:
-    if not seat.up:
-        return _none("the learner is unreachable")
-    if not seat.started:
-        return Step("start", seat.node, "the member was added but has not started")
+def _plan_for_learner(member: MemberState, voters: int, goal: int, spare: Sequence[str]) -> Step:
+    if not member.up:
+        return _no_step("the learner is unreachable")
+    if not member.started:
+        return Step("start", member.node, "the member was added but has not started")
     if voters >= goal:
-        return _none("")
+        return _no_step("")
     # An even number is only transitional, so the following voter must already be available.
     if (voters + 1) % 2 == 0 and not spare:
-        return _none("waiting for another eligible node, to keep the number of voters odd")
-    return Step("promote", seat.node, f"the cluster should have {goal} voters")
+        return _no_step("waiting for another eligible node, to keep the number of voters odd")
+    return Step("promote", member.node, f"the cluster should have {goal} voters")
 
 
-def _made_odd(own: str, voters: Sequence[Seat], even_for: float) -> Step:
-    if even_for < EVEN_FOR:
-        return _none(f"{len(voters)} voters; waiting for one more")
+def _plan_odd_voter_count(own: str, voters: Sequence[MemberState], even_seconds: float) -> Step:
+    if even_seconds < MAX_EVEN_SECONDS:
+        return _no_step(f"{len(voters)} voters; waiting for one more")
     why = f"{len(voters)} voters tolerate no more failures than one fewer"
-    return Step("remove", _least(own, voters), why)
+    return Step("remove", _voter_to_remove(own, voters), why)
 
 
-def _least(own: str, voters: Sequence[Seat]) -> str:
+def _voter_to_remove(own: str, voters: Sequence[MemberState]) -> str:
     """Choose the voter to remove: the one down longest, so that the quorum survives."""
-    others = [seat for seat in voters if seat.node != own]
-    return max(others, key=lambda seat: (seat.away, seat.node)).node
+    others = [member for member in voters if member.node != own]
+    return max(others, key=lambda member: (member.down_seconds, member.node)).node
 
 
-def _why_no_more(nodes: Sequence[Node], seated: set[str], voters: int, wanted: int) -> str:
-    if voters >= wanted:
+def _why_no_more_voters(
+    nodes: Sequence[Node], member_ids: set[str], voters: int, max_voters: int
+) -> str:
+    if voters >= max_voters:
         return ""
     cannot = [f"{node.name}: {node.why_not}" for node in nodes if node.why_not]
     return "; ".join(cannot)
 
 
-def _none(why: str) -> Step:
+def _no_step(why: str) -> Step:
     return Step("none", "", why)
 
 
-def loss(seats: Sequence[Seat], names: dict[str, str], others: int) -> str:
+def describe_fault_tolerance(
+    members: Sequence[MemberState], names: dict[str, str], non_members: int
+) -> str:
     """Describe, for the operator, what losing a node would do to the quorum."""
 
-    def called(seat: Seat) -> str:
-        return names.get(seat.node) or seat.node[:8]
+    def display_name(member: MemberState) -> str:
+        return names.get(member.node) or member.node[:8]
 
-    voters = [seat for seat in seats if not seat.learner]
-    up = [seat for seat in voters if seat.up]
+    voters = [member for member in members if not member.learner]
+    up = [member for member in voters if member.up]
     spare = len(up) - (len(voters) // 2 + 1)
     if not voters:
         return "no node is known to have the cluster state"
     if spare < 0:
         return (
             f"no quorum: {len(up)} of {len(voters)} voters are up. Bring back one of "
-            + ", ".join(called(seat) for seat in voters if not seat.up)
+            + ", ".join(display_name(member) for member in voters if not member.up)
             + "; if they are permanently lost: novacron cluster recover"
         )
     if len(voters) == 1:
         (only,) = voters
-        text = f"losing {called(only)} loses the quorum until it returns"
-        copies = [called(seat) for seat in seats if seat.learner and seat.up]
+        text = f"losing {display_name(only)} loses the quorum until it returns"
+        copies = [display_name(member) for member in members if member.learner and member.up]
         if copies:
             text += f"; {copies[0]} has a replica of the cluster state"
-        elif others:
+        elif non_members:
             text += ", and the cluster state has no replica"
-        return text if others or copies else "this is the only node"
+        return text if non_members or copies else "this is the only node"
     if spare == 0:
         return "losing any more voters loses the quorum until one returns"
     which = "one voter" if spare == 1 else f"{spare} voters"
     text = f"the quorum survives the loss of {which} and of any non-voters"
-    if len(seats) == 3 and others >= 2:
+    if len(members) == 3 and non_members >= 2:
         text += ". To tolerate any two failures, set dwcp.ass.voters to 5 on all nodes"
     return text

@@ -25,7 +25,7 @@ from novacron.security.pki.ledger import Ledger
 
 REMEMBER_SECONDS: Final = 825 * 86400.0
 """The longest validity of a certificate."""
-MOST_REMEMBERED: Final = 20_000
+MAX_REMEMBERED_SERIALS: Final = 20_000
 
 
 class DenyList:
@@ -50,14 +50,14 @@ class DenyList:
           known: Node ids by certificate serial, from the cluster's records and current sessions.
         """
         with self._mutex:
-            owners = self._remember(known) | self._read_ledger()
+            owners = self._remember_serials(known) | self._read_ledger()
             denied = {serial for serial, node in owners.items() if node not in allowed}
             denied |= self._security.certificates.revocations.current.entries.keys()
             if denied != self._written or not self.path.exists():
-                write_atomically(self.path, _crl(denied))
+                write_atomically(self.path, _build_crl(denied))
                 self._written = denied
 
-    def _remember(self, known: Mapping[str, str]) -> dict[str, str]:
+    def _remember_serials(self, known: Mapping[str, str]) -> dict[str, str]:
         """Record and return all serials seen, as they stay valid after a renewal or removal."""
         if self._seen is None:
             self._seen = {}
@@ -70,13 +70,13 @@ class DenyList:
             rows = sorted(
                 ((s, node, at) for s, (node, at) in seen.items() if at > now - REMEMBER_SECONDS),
                 key=lambda row: row[2],
-            )[-MOST_REMEMBERED:]
+            )[-MAX_REMEMBERED_SERIALS:]
             self._seen = {serial: (node, at) for serial, node, at in rows}
             write_atomically(self._seen_path, json.dumps(rows).encode())
         return {serial: node for serial, (node, _) in self._seen.items()}
 
     def _read_ledger(self) -> dict[str, str]:
-        stamp = documents.stamp(self._ledger.path)
+        stamp = documents.file_stamp(self._ledger.path)
         if stamp != self._ledger_stamp:
             self._ledger_stamp = stamp
             # The issuer reports a corrupt ledger.
@@ -85,7 +85,7 @@ class DenyList:
         return self._issued
 
 
-def _crl(serials: Iterable[str]) -> bytes:
+def _build_crl(serials: Iterable[str]) -> bytes:
     """Build a CRL in DER; given PEM, etcd 3.6 and later rejects every peer."""
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes

@@ -6,14 +6,14 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from novacron.cluster.state.embedded import EmbeddedState
-from novacron.cluster.state.etcd.engine import KEYS, found_state, text
+from novacron.cluster.state.etcd.engine import KEY_PREFIX, init_state, to_base64
 from novacron.cluster.state.etcd.member import Member
 
 BATCH_BYTES: Final = 512 * 1024
 BATCH_KEYS: Final = 64
 
 
-async def move(state: EmbeddedState, member: Member) -> None:
+async def copy_to_etcd(state: EmbeddedState, member: Member) -> None:
     """Copy the frozen *state* into the empty etcd of *member*.
 
     The epoch is written last, so a partial copy is never mistaken for a complete state.
@@ -22,23 +22,24 @@ async def move(state: EmbeddedState, member: Member) -> None:
     while True:
         page = await state.page("", after, None, eventual=False)
         assert page is not None
-        await fill(member, [(entry.key, entry.value) for entry in page.entries])
+        await write_entries(member, [(entry.key, entry.value) for entry in page.entries])
         if not page.more:
             break
         after = page.entries[-1].key
-    await found_state(member, (await state.head()).epoch)
+    await init_state(member, (await state.head()).epoch)
 
 
-async def fill(member: Member, entries: Sequence[tuple[str, bytes]]) -> None:
+async def write_entries(member: Member, entries: Sequence[tuple[str, bytes]]) -> None:
     """Write *entries* into an etcd that holds no state yet."""
-    for batch in _batches(entries):
+    for batch in _split_into_batches(entries):
         puts = [
-            {"request_put": {"key": text(KEYS + key), "value": text(value)}} for key, value in batch
+            {"request_put": {"key": to_base64(KEY_PREFIX + key), "value": to_base64(value)}}
+            for key, value in batch
         ]
         await member.ask("kv/txn", {"success": puts})
 
 
-def _batches(entries: Sequence[tuple[str, bytes]]) -> Iterator[list[tuple[str, bytes]]]:
+def _split_into_batches(entries: Sequence[tuple[str, bytes]]) -> Iterator[list[tuple[str, bytes]]]:
     batch: list[tuple[str, bytes]] = []
     size = 0
     for key, value in entries:

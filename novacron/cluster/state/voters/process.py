@@ -34,12 +34,12 @@ from novacron.security import Security
 
 logger = logging.getLogger("novacron.state")
 
-PACKAGE: Final = "etcd-server"
-QUOTA: Final = 2 * 1024**3
-STARTED_WITHIN: Final = 30.0
-LONGEST_PAUSE: Final = 30.0
-STOPPED_WITHIN: Final = 4.0
-LOG_BYTES: Final = 4 * 1024**2
+DEBIAN_PACKAGE: Final = "etcd-server"
+QUOTA_BYTES: Final = 2 * 1024**3
+START_TIMEOUT_SECONDS: Final = 30.0
+MAX_BACKOFF_SECONDS: Final = 30.0
+STOP_TIMEOUT_SECONDS: Final = 4.0
+MAX_LOG_BYTES: Final = 4 * 1024**2
 STABLE_AFTER_SECONDS: Final = 5.0
 """After this much uptime, etcd's last failure is cleared."""
 _EXEC_CHILD: Final = Path(__file__).with_name("exec_child.py")
@@ -59,7 +59,7 @@ class Proxy(Record):
     """The CA (PEM) that issues the proxy's certificates."""
 
 
-class Files(Record):
+class TlsFiles(Record):
     """etcd's TLS configuration; it reloads only the certificate and key by itself."""
 
     certificate: str
@@ -91,8 +91,8 @@ class Voter:
         self._log = data.log / "etcd.log"
         self._pid: int | None = None
         self._stopping = trio.Event()
-        self._again = False
-        self._files: Files | None = None
+        self._restart_requested = False
+        self._files: TlsFiles | None = None
         self._outdated_since: float | None = None
         self._ended = trio.Event()
         self._ended.set()
@@ -100,14 +100,14 @@ class Voter:
         self._started_at = 0.0
 
     @property
-    def seating(self) -> Seating | None:
+    def member_config(self) -> Seating | None:
         """This node's etcd member settings, or None if it is not a member. Blocks briefly."""
         try:
-            return Seating._read(json.loads(self._place.read_bytes()))
+            return Seating._read(json.loads(self._config_path.read_bytes()))
         except FileNotFoundError:
             return None
         except (OSError, ValueError, TypeError) as exc:
-            raise VoterError(f"cannot read {self._place}", why=str(exc)) from exc
+            raise VoterError(f"cannot read {self._config_path}", why=str(exc)) from exc
 
     @property
     def running(self) -> bool:
@@ -120,9 +120,9 @@ class Voter:
         return "" if stable else self._failure
 
     @property
-    def lost(self) -> bool:
+    def has_lost_data(self) -> bool:
         """Whether etcd's data is gone; restarting empty would lose acknowledged writes."""
-        return self._begun.exists() and not self.has_data
+        return self._started_marker.exists() and not self.has_data
 
     @property
     def has_data(self) -> bool:
@@ -132,17 +132,17 @@ class Voter:
     def uses_proxy(self) -> bool:
         return self.running and self._files is not None and self._files.proxy is not None
 
-    def note_begun(self) -> None:
+    def mark_started(self) -> None:
         """Record that etcd has served, so that its data must exist from now on. Blocks briefly."""
-        if not self._begun.exists():
-            self._begun.touch()
+        if not self._started_marker.exists():
+            self._started_marker.touch()
 
-    async def seat(self, seating: Seating) -> None:
+    async def init_member(self, seating: Seating) -> None:
         """Stop etcd, delete its data and configure it as a new member."""
         await self.stop()
-        await trio.to_thread.run_sync(self._prepare, seating)
+        await trio.to_thread.run_sync(self._reset_directory, seating)
 
-    async def unseat(self) -> None:
+    async def remove_member(self) -> None:
         """Stop etcd and delete its data. Idempotent."""
         await self.stop()
         self._failure = ""
@@ -150,7 +150,7 @@ class Voter:
 
     async def run(self, *, alone: bool = False) -> None:
         """Run and restart etcd until :meth:`stop`; *alone* forces a new one-member cluster."""
-        if self.seating is None or not self._ended.is_set():
+        if self.member_config is None or not self._ended.is_set():
             return
         self._stopping, self._ended = trio.Event(), trio.Event()
         pause, stale_exits = 0.5, 0
@@ -159,9 +159,11 @@ class Voter:
                 began, self._woken = trio.current_time(), trio.Event()
                 try:
                     # Occupies a thread for etcd's lifetime; see _run_process.
-                    said = await trio.to_thread.run_sync(self._live, alone, limiter=_THREADS)
+                    reason = await trio.to_thread.run_sync(
+                        self._run_process, alone, limiter=_THREADS
+                    )
                 except (OSError, StateError) as exc:
-                    said = str(exc)
+                    reason = str(exc)
                 # Once only: if the recovery is interrupted, other members may have joined by the next start.
                 alone = False
                 await self.member.aclose()
@@ -169,14 +171,14 @@ class Voter:
                     self._failure = ""
                 if self._stopping.is_set():
                     return
-                if self._again:
-                    self._again = False
+                if self._restart_requested:
+                    self._restart_requested = False
                     continue
-                self._failure = said
-                logger.warning("the local etcd exited (%s); restarting it", said)
-                if trio.current_time() - began > LONGEST_PAUSE:
+                self._failure = reason
+                logger.warning("the local etcd exited (%s); restarting it", reason)
+                if trio.current_time() - began > MAX_BACKOFF_SECONDS:
                     pause, stale_exits = 0.5, 0
-                stale_exits = stale_exits + 1 if _STALE_LOG in said else 0
+                stale_exits = stale_exits + 1 if _STALE_LOG in reason else 0
                 if stale_exits == STALE_AFTER_EXITS:
                     logger.warning(
                         "etcd's data is from a backup; discarding it to resync from the leader"
@@ -184,7 +186,7 @@ class Voter:
                     await trio.to_thread.run_sync(self._discard_data)
                 with trio.move_on_after(pause):
                     await self._woken.wait()
-                pause = min(2 * pause, LONGEST_PAUSE)
+                pause = min(2 * pause, MAX_BACKOFF_SECONDS)
         finally:
             self._ended.set()
 
@@ -193,48 +195,48 @@ class Voter:
         self._stopping.set()
         self._woken.set()
         with trio.CancelScope(shield=True):
-            with trio.move_on_after(STOPPED_WITHIN):
+            with trio.move_on_after(STOP_TIMEOUT_SECONDS):
                 self._signal(signal.SIGTERM)
                 await self._ended.wait()
                 return
             self._signal(signal.SIGKILL)
             await self._ended.wait()
 
-    async def note(self, seating: Seating) -> None:
+    async def save_config(self, seating: Seating) -> None:
         """Save the member settings for etcd's next start, keeping its data."""
-        await trio.to_thread.run_sync(self._write, seating)
+        await trio.to_thread.run_sync(self._write_config, seating)
 
     def restart(self) -> None:
         """Restart etcd so that it picks up changed files."""
-        self._again = self.running
+        self._restart_requested = self.running
         self._woken.set()
         self._signal(signal.SIGTERM)
 
     async def wait_started(self) -> None:
         """Wait until the local etcd responds; raise VoterError on a timeout."""
-        with trio.move_on_after(STARTED_WITHIN):
+        with trio.move_on_after(START_TIMEOUT_SECONDS):
             while True:
                 with contextlib.suppress(StateError):
-                    if (await self.member.standing()).id:
+                    if (await self.member.get_status()).id:
                         return
                 await trio.sleep(0.02)
         raise VoterError(
             "the local etcd is not responding",
-            why=self.failure or f"timed out {STARTED_WITHIN:.0f} s after starting it",
+            why=self.failure or f"timed out {START_TIMEOUT_SECONDS:.0f} s after starting it",
             remedy=f"see {self._log}",
         )
 
     @property
-    def lacks_authority(self) -> bool:
+    def needs_ca_restart(self) -> bool:
         """Whether the running etcd has yet to be restarted to accept certificates of a new CA."""
         if not self.running or self._files is None:
             return False
-        wanted = self._present_files().authorities.split(b"-----END CERTIFICATE-----")
-        return any(pem.strip() not in self._files.authorities for pem in wanted)
+        trusted = self._current_tls_files().authorities.split(b"-----END CERTIFICATE-----")
+        return any(pem.strip() not in self._files.authorities for pem in trusted)
 
-    def outdated(self) -> float:
+    def outdated_seconds(self) -> float:
         """Return how long etcd has been running with an outdated CA bundle or proxy."""
-        if self._files is None or self._files == self._present_files():
+        if self._files is None or self._files == self._current_tls_files():
             self._outdated_since = None
             return 0.0
         now = time.monotonic()
@@ -245,7 +247,7 @@ class Voter:
     def trim_log(self) -> None:
         """Rotate etcd's log if it is too large. Blocks."""
         with contextlib.suppress(OSError):
-            if self._log.stat().st_size > LOG_BYTES:
+            if self._log.stat().st_size > MAX_LOG_BYTES:
                 # A full disk has no room for the copy.
                 with contextlib.suppress(OSError):
                     shutil.copyfile(self._log, self._log.with_suffix(".old"))
@@ -255,37 +257,37 @@ class Voter:
     # --- In a worker thread ------------------------------------------------------------------------
 
     @property
-    def _begun(self) -> Path:
+    def _started_marker(self) -> Path:
         return self.directory / "begun"
 
     @property
-    def _place(self) -> Path:
+    def _config_path(self) -> Path:
         return self.directory / "member.json"
 
-    def _prepare(self, seating: Seating) -> None:
+    def _reset_directory(self, seating: Seating) -> None:
         shutil.rmtree(self.directory, ignore_errors=True)
         make_directory(self.directory.parent)
         make_directory(self.directory)
-        self._write(seating)
+        self._write_config(seating)
 
-    def _write(self, seating: Seating) -> None:
-        write_durably(self._place, json.dumps(seating._asdict()).encode())
+    def _write_config(self, seating: Seating) -> None:
+        write_durably(self._config_path, json.dumps(seating._asdict()).encode())
 
     def _discard_data(self) -> None:
         """Delete etcd's data, so that the leader replaces this member."""
         with contextlib.suppress(OSError):
-            self.note_begun()
+            self.mark_started()
             shutil.rmtree(self.directory / "data")
 
-    def _live(self, alone: bool) -> str:
+    def _run_process(self, alone: bool) -> str:
         """Run etcd until it exits and return the reason.
 
         The kernel terminates etcd when this thread ends, and so however the node ends.
         """
-        seating = self.seating
+        seating = self.member_config
         if seating is None:
             return "this node is no longer an etcd member"
-        if self.lost:
+        if self.has_lost_data:
             raise VoterError(
                 "refusing to start etcd on this node",
                 why="its data is missing, so it could vote against writes that it has acknowledged",
@@ -293,8 +295,8 @@ class Voter:
             )
         program = shutil.which("etcd")
         if program is None:
-            raise missing()
-        files = self._files = self._present_files()
+            raise etcd_missing_error()
+        files = self._files = self._current_tls_files()
         # A proxy for the node's downloads is not for etcd, which would use it too.
         environment = {k: v for k, v in os.environ.items() if not k.lower().endswith("_proxy")}
         authorities = files.authorities
@@ -308,7 +310,7 @@ class Voter:
         argv = [os.path.abspath(program), *self._arguments(seating, files)]
         if alone:
             argv.append("--force-new-cluster")
-        argv = guarded(argv)
+        argv = with_parent_death_signal(argv)
         with contextlib.suppress(FileNotFoundError):
             (self.directory / _SOCKET).unlink()
         with self._log.open("ab") as log:
@@ -329,7 +331,7 @@ class Voter:
             self._pid = None
         return describe_exit(status, self._log, log_offset)
 
-    def _arguments(self, seating: Seating, files: Files) -> list[str]:
+    def _arguments(self, seating: Seating, files: TlsFiles) -> list[str]:
         found = {
             "name": self._node_id,
             "data-dir": "data",
@@ -347,16 +349,16 @@ class Voter:
             "pre-vote": "true",
             "auto-compaction-mode": "periodic",
             "auto-compaction-retention": "1h",
-            "quota-backend-bytes": str(QUOTA),
+            "quota-backend-bytes": str(QUOTA_BYTES),
             "logger": "zap",
             "log-level": "warn",
         }
         return [f"--{name}={value}" for name, value in found.items()]
 
-    def _present_files(self) -> Files:
+    def _current_tls_files(self) -> TlsFiles:
         certificates = self._security.certificates
         files = certificates.material
-        return Files(
+        return TlsFiles(
             str(files.certificate.absolute()),
             str(files.private_key.absolute()),
             only_certificates(certificates.material.trusted[0]),
@@ -374,16 +376,16 @@ _THREADS: Final = trio.CapacityLimiter(64)
 """A separate limiter, since these threads are held for as long as the node runs."""
 
 
-def guarded(argv: list[str]) -> list[str]:
+def with_parent_death_signal(argv: list[str]) -> list[str]:
     """Wrap *argv* so that the process is terminated when the thread that starts it ends."""
     return [sys.executable, "-I", "-S", str(_EXEC_CHILD), str(os.getpid()), *argv]
 
 
-def missing() -> VoterError:
+def etcd_missing_error() -> VoterError:
     return VoterError(
         "this node cannot vote",
         why="etcd is not installed",
-        remedy=f"install etcd (Debian: apt-get install {PACKAGE}; its own service can stay disabled)",
+        remedy=f"install etcd (Debian: apt-get install {DEBIAN_PACKAGE}; its own service can stay disabled)",
     )
 
 

@@ -13,17 +13,17 @@ import trio
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.engine import next_epoch
 from novacron.cluster.state.errors import StateError, VoterRefusedError
-from novacron.cluster.state.etcd.engine import EtcdEngine, raise_epoch, read_copy
+from novacron.cluster.state.etcd.engine import EtcdEngine, read_member_data, set_epoch
 from novacron.cluster.state.messages import Keepers
-from novacron.cluster.state.mode import PROBE
-from novacron.cluster.state.succession import recovered
+from novacron.cluster.state.mode import PROBE_KEY
+from novacron.cluster.state.succession import recovered_list
 
 if TYPE_CHECKING:
     from novacron.cluster.state.service import Service
 
 logger = logging.getLogger("novacron.state")
 
-REACHED_WITHIN: Final = 3.0
+STATUS_TIMEOUT_SECONDS: Final = 3.0
 
 
 async def recover(service: Service, *, others_stay_off: bool) -> None:
@@ -33,17 +33,17 @@ async def recover(service: Service, *, others_stay_off: bool) -> None:
       VoterRefusedError: recovery is unsafe or unnecessary.
       VoterError: etcd does not start.
     """
-    keepers = service.keepers.current
-    if keepers is None or keepers.engine != "etcd" or service.voter.seating is None:
+    keepers = service.voter_list.current
+    if keepers is None or keepers.engine != "etcd" or service.voter.member_config is None:
         raise VoterRefusedError(
             "cannot recover the cluster on this node",
             why="it has no copy of the cluster state",
             remedy="run this on a node that `novacron cluster status` lists as voter or copy; if no node has the state, add --start-over",
         )
     others = [node for node in (*keepers.nodes, *keepers.copies) if node != service.node_id]
-    await _check_others(service, [node for node in others if node in keepers.nodes])
+    await _check_voters_down(service, [node for node in others if node in keepers.nodes])
     if not others_stay_off:
-        names = ", ".join(service.name_of(node) for node in others)
+        names = ", ".join(service.display_name(node) for node in others)
         raise VoterRefusedError(
             "cluster recovery needs confirmation",
             why=f"if {names} are unreachable but still running, the cluster would split in two",
@@ -52,47 +52,47 @@ async def recover(service: Service, *, others_stay_off: bool) -> None:
     logger.warning("recovering the cluster from this node's copy of the state")
     if service.node_id in keepers.nodes:
         # As the new leader it would publish a list that does not replace the old state.
-        async with service.growth_paused():
-            await _force(service, keepers)
+        async with service.reconciler_paused():
+            await _force_new_cluster(service, keepers)
     else:
-        await _take_copy(service, keepers)
+        await _recover_from_learner(service, keepers)
 
 
-async def _check_others(service: Service, voters: list[str]) -> None:
-    for node, about in (await service.keepers.survey(voters)).items():
+async def _check_voters_down(service: Service, voters: list[str]) -> None:
+    for node, about in (await service.voter_list.collect_reports(voters)).items():
         if about.state != "down":
             raise VoterRefusedError(
                 "refusing to recover the cluster",
-                why=f"the voter on {service.name_of(node)} is still running",
+                why=f"the voter on {service.display_name(node)} is still running",
                 remedy="bring more voters back; if they are lost, stop that node first: it resyncs when it is started again",
             )
 
 
-async def _force(service: Service, keepers: Keepers) -> None:
+async def _force_new_cluster(service: Service, keepers: Keepers) -> None:
     """Restart etcd as a one-member cluster from its own data, in a new epoch."""
     voter = service.voter
     await service.restart_voter(alone=True)
-    _, stored = await EtcdEngine(voter.member).get(PROBE, eventual=True)
+    _, stored = await EtcdEngine(voter.member).get(PROBE_KEY, eventual=True)
     epoch = next_epoch(max(keepers.epoch, keepers.origin, stored.epoch))
-    await raise_epoch(voter.member, epoch)
-    await service.keepers.adopt(recovered(epoch, "etcd", service.node_id))
+    await set_epoch(voter.member, epoch)
+    await service.voter_list.adopt(recovered_list(epoch, "etcd", service.node_id))
     await service.restart_voter(alone=False)
 
 
-async def _take_copy(service: Service, keepers: Keepers) -> None:
+async def _recover_from_learner(service: Service, keepers: Keepers) -> None:
     """Copy a learner's data into a new local state file, since a learner cannot lead."""
     try:
-        with trio.fail_after(REACHED_WITHIN):
-            await service.voter.member.standing()
+        with trio.fail_after(STATUS_TIMEOUT_SECONDS):
+            await service.voter.member.get_status()
     except (StateError, trio.TooSlowError):
         raise VoterRefusedError(
             "cannot recover the cluster on this node",
             why="its etcd learner restarted without a voter and cannot serve its data",
             remedy="add --start-over, which keeps the records that this node has",
         ) from None
-    entries = await read_copy(service.voter.member)
+    entries = await read_member_data(service.voter.member)
     embedded = EmbeddedState(service.state_file, service.directory)
     await embedded.open()
     epoch = next_epoch(max(keepers.epoch, keepers.origin))
-    await embedded.begin_anew(epoch, entries)
-    await service.adopt_file(embedded, recovered(epoch, "embedded", service.node_id))
+    await embedded.reset(epoch, entries)
+    await service.adopt_file(embedded, recovered_list(epoch, "embedded", service.node_id))

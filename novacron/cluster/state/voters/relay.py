@@ -34,10 +34,10 @@ from novacron.security.pki import inspection
 
 logger = logging.getLogger("novacron.state")
 
-MOST_CONNECTIONS: Final = 128
-MOST_REQUEST_BYTES: Final = 4096
+MAX_CONNECTIONS: Final = 128
+MAX_REQUEST_BYTES: Final = 4096
 CONNECT_SECONDS: Final = 10.0
-_BROKEN: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
+_CONNECTION_ERRORS: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 class Relay:
@@ -50,10 +50,10 @@ class Relay:
         self._node_id = node_id
         self._directory = directory
         self._key = inspection.new_key()
-        self.authority = self._certify(self._key, None)
+        self.authority = self._issue_certificate(self._key, None)
         """PEM, for etcd to trust."""
         self._contexts: dict[tuple[str, str], tuple[ssl.SSLContext, ssl.SSLContext]] = {}
-        self._making = trio.Lock()
+        self._context_lock = trio.Lock()
         self._connections = 0
 
     async def run(self, *, task_status: trio.TaskStatus[str]) -> None:
@@ -65,66 +65,66 @@ class Relay:
     async def _serve(self, stream: trio.SocketStream) -> None:
         self._connections += 1
         try:
-            if self._connections <= MOST_CONNECTIONS:
+            if self._connections <= MAX_CONNECTIONS:
                 await self._relay(stream)
-        except (*_BROKEN, trio.TooSlowError, NovaCronError, ValueError) as exc:
+        except (*_CONNECTION_ERRORS, trio.TooSlowError, NovaCronError, ValueError) as exc:
             logger.debug("cannot relay an etcd connection: %r", exc)
         finally:
             self._connections -= 1
 
     async def _relay(self, stream: trio.SocketStream) -> None:
         with trio.fail_after(CONNECT_SECONDS):
-            asked = await _read_target(stream)
-            if asked not in self.routes:
+            target = await _read_target(stream)
+            if target not in self.routes:
                 return
-            host, port = split_address(self.routes[asked])
+            host, port = split_address(self.routes[target])
             # Connect before any TLS work: etcd retries a down member many times a second.
             connection = await trio.open_tcp_stream(host, port)
         async with connection:
             with trio.fail_after(CONNECT_SECONDS):
                 await stream.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
-                server, client = await self._both_contexts(split_address(asked)[0])
+                server, client = await self._tls_contexts(split_address(target)[0])
                 local = trio.SSLStream(stream, server, server_side=True, https_compatible=True)
                 await local.do_handshake()
             # Any user of this host can connect, and must not borrow the node's certificate.
-            shown = inspection.load_der(local.getpeercert(True) or b"")
-            if inspection.node_name(shown) != self._node_id:
+            presented = inspection.load_der(local.getpeercert(True) or b"")
+            if inspection.node_name(presented) != self._node_id:
                 return
             member = trio.SSLStream(connection, client, server_hostname=host, https_compatible=True)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_copy, local, member, nursery.cancel_scope)
-                nursery.start_soon(_copy, member, local, nursery.cancel_scope)
+                nursery.start_soon(_copy_stream, local, member, nursery.cancel_scope)
+                nursery.start_soon(_copy_stream, member, local, nursery.cancel_scope)
 
-    async def _both_contexts(self, host: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+    async def _tls_contexts(self, host: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         """Return the cached TLS contexts for the local etcd and for the remote member."""
         key = host, self._security.certificates.material.digest
-        async with self._making:
+        async with self._context_lock:
             if key not in self._contexts:
                 self._contexts[key] = (
-                    await trio.to_thread.run_sync(self._context, host),
+                    await trio.to_thread.run_sync(self._server_context, host),
                     await trio.to_thread.run_sync(member_context, self._security),
                 )
         return self._contexts[key]
 
-    def _context(self, host: str) -> ssl.SSLContext:
+    def _server_context(self, host: str) -> ssl.SSLContext:
         """Build a TLS server context that stands in for the member at *host*. Blocks."""
         key = inspection.new_key()
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(self._security.certificates.material.authority)
         with tempfile.NamedTemporaryFile(dir=self._directory) as file:
-            file.write(inspection.private_bytes(key) + self._certify(key, host))
+            file.write(inspection.private_bytes(key) + self._issue_certificate(key, host))
             file.flush()
             context.load_cert_chain(file.name)
         return context
 
-    def _certify(self, key: ec.EllipticCurvePrivateKey, host: str | None) -> bytes:
+    def _issue_certificate(self, key: ec.EllipticCurvePrivateKey, host: str | None) -> bytes:
         """Issue a certificate for *host*, or the throw-away CA's own if *host* is None."""
         now = datetime.now(UTC)
         builder = (
             x509.CertificateBuilder()
-            .issuer_name(_name("NovaCron etcd relay"))
-            .subject_name(_name(host or "NovaCron etcd relay"))
+            .issuer_name(_x509_name("NovaCron etcd relay"))
+            .subject_name(_x509_name(host or "NovaCron etcd relay"))
             .public_key(key.public_key())
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - timedelta(days=1))
@@ -147,7 +147,7 @@ def member_context(security: Security) -> ssl.SSLContext:
     return context
 
 
-def _name(text: str) -> x509.Name:
+def _x509_name(text: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, text)])
 
 
@@ -155,9 +155,9 @@ async def _read_target(stream: trio.SocketStream) -> str:
     """Read an HTTP CONNECT request and return its ``host:port``. Raises ValueError."""
     request = b""
     while not request.endswith(b"\r\n\r\n"):
-        part = await stream.receive_some(MOST_REQUEST_BYTES)
+        part = await stream.receive_some(MAX_REQUEST_BYTES)
         request += part
-        if not part or len(request) > MOST_REQUEST_BYTES:
+        if not part or len(request) > MAX_REQUEST_BYTES:
             raise ValueError("the request is incomplete or too long")
     method, target, _ = request.decode("ascii").split(" ", 2)
     if method != "CONNECT":
@@ -165,8 +165,10 @@ async def _read_target(stream: trio.SocketStream) -> str:
     return target
 
 
-async def _copy(source: trio.abc.Stream, target: trio.abc.Stream, both: trio.CancelScope) -> None:
-    with contextlib.suppress(*_BROKEN):
+async def _copy_stream(
+    source: trio.abc.Stream, target: trio.abc.Stream, both: trio.CancelScope
+) -> None:
+    with contextlib.suppress(*_CONNECTION_ERRORS):
         async for data in source:
             await target.send_all(data)
     both.cancel()

@@ -47,7 +47,7 @@ class AddressBook:
     def find(self, node_id: str) -> str | None:
         return self._addresses.get(node_id)
 
-    def note(self, node_id: str, address: str) -> bool:
+    def record(self, node_id: str, address: str) -> bool:
         """Record a peer's address; return whether the book changed and should be saved."""
         if self._addresses.pop(node_id, None) == address:
             self._addresses[node_id] = address
@@ -63,7 +63,7 @@ class AddressBook:
         write_durably(self._path, json.dumps(self._addresses, indent=1).encode())
 
 
-def dialled_at(session: PeerSession) -> str | None:
+def dial_address(session: PeerSession) -> str | None:
     """Return the address at which the peer can be dialled: the one used, or the advertised one.
 
     Returns None for an inbound session without an advertised address: its source port is ephemeral.
@@ -75,5 +75,5 @@ def dialled_at(session: PeerSession) -> str | None:
 
 def data_host(session: PeerSession) -> str:
     """Return the host to dial for data connections, falling back to the session's remote host."""
-    address = dialled_at(session) or session.stream.peer_address
+    address = dial_address(session) or session.stream.peer_address
     return host_of(address if is_address(address) else session.stream.peer_address)

@@ -18,7 +18,7 @@ from novacron.record import Record
 
 logger = logging.getLogger("novacron.dwcp")
 
-PERMITTED_FOR: Final = 60.0
+PERMITTED_TTL_SECONDS: Final = 60.0
 """How long the permitted algorithms are cached; modules and sysctls can change."""
 
 
@@ -67,42 +67,48 @@ class Congestion:
 
     def classify(self, peer: str, host: str) -> PathClass:
         """Classify the path to *peer* (a node id, or empty) at address *host*."""
-        return algorithms.choose(self._path(peer), is_loopback(host), self._policy(peer))
+        return algorithms.choose_for_path(self._path(peer), is_loopback(host), self._policy(peer))
 
     def apply(self, fd: int, host: str, peer: str = "") -> Choice:
         """Set a socket's congestion control before ``connect``; on failure, keep the default."""
         path = self.classify(peer, host)
-        return self._note(self._set(fd, path.congestion, path))
+        return self._record_choice(self._set_algorithm(fd, path.congestion, path))
 
     def confirm(self, fd: int, choice: Choice, peer: str) -> Choice:
         """Switch a newly connected socket away from DCTCP if the connection is unfit for it."""
         if not choice.got.startswith(DCTCP):
             return choice
-        wanted, why = self._confirmed(fd, peer)
+        wanted, why = self._check_dctcp(fd, peer)
         if not why:
             return choice
         path = PathClass(choice.path, wanted, why)
-        return self._note(self._set(fd, wanted, path)._replace(wanted=choice.wanted, why=why))
-
-    def accept(self, fd: int, host: str, peer: str, asked: str) -> Choice:
-        """Set an accepted socket's congestion control, given the peer's (empty if unknown)."""
-        path = self.classify(peer, host)
-        wanted, why = self.answer(asked, peer, host)
-        got = wanted
-        if wanted == DCTCP:
-            got, unfit = self._confirmed(fd, peer)
-            why = unfit or why
-        choice = self._set(fd, got, path)
-        return self._note(
-            choice._replace(wanted=asked if asked in CHOICES else wanted, why=choice.why or why)
+        return self._record_choice(
+            self._set_algorithm(fd, wanted, path)._replace(wanted=choice.wanted, why=why)
         )
 
-    def answer(self, asked: str, peer: str, host: str) -> tuple[str, str]:
-        """Return the algorithm for accepted connections, and why it is not the requested one."""
-        short = algorithms.short_and_clean(self._path(peer))
-        return algorithms.accept(asked, self.classify(peer, host), short, self._policy(peer))
+    def accept(self, fd: int, host: str, peer: str, requested: str) -> Choice:
+        """Set an accepted socket's congestion control, given the peer's (empty if unknown)."""
+        path = self.classify(peer, host)
+        wanted, why = self.negotiate(requested, peer, host)
+        got = wanted
+        if wanted == DCTCP:
+            got, unfit = self._check_dctcp(fd, peer)
+            why = unfit or why
+        choice = self._set_algorithm(fd, got, path)
+        return self._record_choice(
+            choice._replace(
+                wanted=requested if requested in CHOICES else wanted, why=choice.why or why
+            )
+        )
 
-    def listen(self, fd: int) -> str:
+    def negotiate(self, requested: str, peer: str, host: str) -> tuple[str, str]:
+        """Return the algorithm for accepted connections, and why it is not the requested one."""
+        short = algorithms.is_short_and_clean(self._path(peer))
+        return algorithms.choose_for_accepted(
+            requested, self.classify(peer, host), short, self._policy(peer)
+        )
+
+    def prepare_listener(self, fd: int) -> str:
         """Enable DCTCP on a listening socket; return the reason if that is not possible.
 
         The kernel negotiates ECN with DCTCP clients only if the listener uses DCTCP too.
@@ -112,39 +118,39 @@ class Congestion:
             return "dwcp.acp.dctcp is off" if policy.setting == "auto" else ""
         if DCTCP not in policy.permitted:
             return "this process may not use dctcp"
-        return self._set(fd, DCTCP, PathClass("", DCTCP, "")).why
+        return self._set_algorithm(fd, DCTCP, PathClass("", DCTCP, "")).why
 
-    def _confirmed(self, fd: int, peer: str) -> tuple[str, str]:
+    def _check_dctcp(self, fd: int, peer: str) -> tuple[str, str]:
         try:
             found = tcp.info(fd)
         except NativeError as exc:
             return "", exc.what
         rtt = found.min_rtt_us if found.rtt_us else 0
-        measured = bool(algorithms.short_and_clean(self._path(peer)))
-        return algorithms.confirm(
+        measured = bool(algorithms.is_short_and_clean(self._path(peer)))
+        return algorithms.confirm_algorithm(
             DCTCP, ecn=found.ecn, rtt_us=rtt, measured=measured, policy=self._policy(peer)
         )
 
     def _policy(self, peer: str) -> Policy:
         if self._setting == "auto" and trio.current_time() >= self._permitted_until:
-            self._permitted_until = trio.current_time() + PERMITTED_FOR
-            self._permitted = _permitted()
+            self._permitted_until = trio.current_time() + PERMITTED_TTL_SECONDS
+            self._permitted = _permitted_algorithms()
         return Policy(self._setting, self._dctcp, self._mode_of(peer), self._permitted)
 
-    def _set(self, fd: int, wanted: str, path: PathClass) -> Choice:
+    def _set_algorithm(self, fd: int, wanted: str, path: PathClass) -> Choice:
         why = ""
         try:
             if wanted:
-                tcp.choose(fd, wanted)
+                tcp.set_algorithm(fd, wanted)
         except NativeError as exc:
             why = exc.why or exc.what
         try:
-            got = tcp.chosen(fd)
+            got = tcp.get_algorithm(fd)
         except NativeError:
             got = ""
         return Choice(wanted or got, got, why, path.name)
 
-    def _note(self, choice: Choice) -> Choice:
+    def _record_choice(self, choice: Choice) -> Choice:
         if choice.why and self._setting != "auto" and choice.wanted != self._warned:
             self._warned = choice.wanted
             logger.warning(
@@ -157,8 +163,8 @@ class Congestion:
         return choice
 
 
-def _permitted() -> frozenset[str]:
+def _permitted_algorithms() -> frozenset[str]:
     try:
-        return frozenset(name for name in CHOICES if tcp.permitted(name))
+        return frozenset(name for name in CHOICES if tcp.is_permitted(name))
     except NativeError:
         return frozenset()

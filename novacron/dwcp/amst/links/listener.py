@@ -17,24 +17,24 @@ import trio
 from novacron.dwcp.amst.links.metrics import CONNECTIONS_REFUSED
 from novacron.dwcp.amst.links.wire import HELLO_BYTES, FrameError, read_hello
 from novacron.dwcp.errors import StreamDeniedError
-from novacron.environment.ports import Listener, Listening, open_listening
+from novacron.environment.ports import Listener, ListeningSockets, open_listening
 
 logger = logging.getLogger("novacron.dwcp")
 
-MAX_GREETINGS: Final = 512
-MAX_GREETINGS_OF_HOST: Final = 256
+MAX_HANDSHAKES: Final = 512
+MAX_HANDSHAKES_PER_HOST: Final = 256
 """A link's maximum number of connections, and half the total, so one host cannot starve others."""
-GREETING_TIMEOUT: Final = 5.0
+HELLO_TIMEOUT_SECONDS: Final = 5.0
 TLS_HANDSHAKE: Final = 0x16
 """First byte of a TLS record that holds a ClientHello (RFC 8446, 5.1)."""
-EXHAUSTED_PAUSE: Final = 0.1
+ACCEPT_RETRY_SECONDS: Final = 0.1
 
 
-class GreetedLink(Protocol):
+class AcceptingLink(Protocol):
     def add_accepted(self, sock: socket.socket, hello: bytes) -> None: ...
 
 
-FindLink = Callable[[bytes], GreetedLink | None]
+FindLink = Callable[[bytes], AcceptingLink | None]
 ServeTls = Callable[[trio.socket.SocketType, Any], Awaitable[None]]
 """Takes over a connection that starts with a TLS handshake, given the remote address."""
 Prepare = Callable[[int, str], object]
@@ -43,7 +43,7 @@ PrepareStream = Callable[[int, str, bytes, int], object]
 """Like :data:`Prepare`, also given the link and stream ids."""
 
 
-class _PendingGreetings:
+class _HandshakeLimiter:
     """Counts and limits the connections that have not sent their hello yet."""
 
     def __init__(self) -> None:
@@ -53,18 +53,18 @@ class _PendingGreetings:
 
     async def wait(self) -> None:
         """Wait for a free handshake slot; new connections stay in the listen backlog."""
-        while self._total >= MAX_GREETINGS:
+        while self._total >= MAX_HANDSHAKES:
             await self._left.park()
 
-    def take(self, host: str) -> bool:
+    def try_acquire(self, host: str) -> bool:
         count = self._hosts.get(host, 0)
-        if count >= MAX_GREETINGS_OF_HOST:
+        if count >= MAX_HANDSHAKES_PER_HOST:
             return False
         self._hosts[host] = count + 1
         self._total += 1
         return True
 
-    def leave(self, host: str) -> None:
+    def release(self, host: str) -> None:
         self._total -= 1
         self._hosts[host] -= 1
         if not self._hosts[host]:
@@ -75,7 +75,7 @@ class _PendingGreetings:
 class DataListener:
     """The listener on the data port; create it with :func:`open_data_listener`."""
 
-    def __init__(self, listening: Listening) -> None:
+    def __init__(self, listening: ListeningSockets) -> None:
         self._listening = listening
         self.address = listening.address
         self.port = listening.port
@@ -95,7 +95,7 @@ class DataListener:
         """
         prepare_stream = prepare_stream or (lambda fd, host, link_id, stream: prepare(fd, host))
         callbacks = find_link, serve_tls, prepare, prepare_stream
-        pending = _PendingGreetings()
+        pending = _HandshakeLimiter()
         async with trio.open_nursery() as nursery:
             task_status.started()
             while True:
@@ -106,13 +106,13 @@ class DataListener:
                     break
                 except OSError as exc:
                     logger.warning("cannot accept data connections: %s", exc.strerror)
-                    await trio.sleep(EXHAUSTED_PAUSE)
+                    await trio.sleep(ACCEPT_RETRY_SECONDS)
                     continue
-                if not pending.take(address[0]):
+                if not pending.try_acquire(address[0]):
                     connection.close()
                     CONNECTIONS_REFUSED.inc("per_address")
                     continue
-                nursery.start_soon(_greet, connection, address, *callbacks, pending)
+                nursery.start_soon(_dispatch_connection, connection, address, *callbacks, pending)
 
     @property
     def filenos(self) -> list[int]:
@@ -122,18 +122,18 @@ class DataListener:
         self._listening.close()
 
 
-async def _greet(
+async def _dispatch_connection(
     connection: trio.socket.SocketType,
     address: Any,
     find_link: FindLink,
     serve_tls: ServeTls,
     prepare: Prepare,
     prepare_stream: PrepareStream,
-    pending: _PendingGreetings,
+    pending: _HandshakeLimiter,
 ) -> None:
     refused = "greeting_timeout"
     try:
-        with trio.move_on_after(GREETING_TIMEOUT):
+        with trio.move_on_after(HELLO_TIMEOUT_SECONDS):
             first = await connection.recv(1, socket.MSG_PEEK)
             if first and first[0] == TLS_HANDSHAKE:
                 refused = ""
@@ -143,7 +143,7 @@ async def _greet(
     except OSError:
         refused = "lost"
     finally:
-        pending.leave(address[0])
+        pending.release(address[0])
         if refused or connection.fileno() < 0:
             connection.close()
     if refused:
@@ -180,15 +180,15 @@ async def _join_link(
     return ""
 
 
-async def open_data_listener(host: str, port: int, *, again: int = 0) -> DataListener:
+async def open_data_listener(host: str, port: int, *, preferred_port: int = 0) -> DataListener:
     """Open the listener on the data port; the caller must close it.
 
     Args:
-      again: The port to prefer where *port* is 0.
+      preferred_port: The port to prefer where *port* is 0.
 
     Raises:
       PortTakenError, PortDeniedError: about *port*; the key is dwcp.amst.port.
       AddressUnavailableError, AddressInvalidError: about *host*.
     """
     asked = Listener("dwcp.amst", host, port)
-    return DataListener(await open_listening(asked, again=again, both=True))
+    return DataListener(await open_listening(asked, previous_port=preferred_port, dual_stack=True))

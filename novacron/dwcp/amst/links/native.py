@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import trio
 
-from novacron._native.ffi import NativeNotFoundError, Pointer, native, record_of
+from novacron._native.ffi import NativeNotFoundError, Pointer, native, struct_to_record
 from novacron._native.hde import CODECS
 from novacron._native.rdma import Channel
 from novacron.dwcp.amst.links.native_objects import (
@@ -37,8 +37,8 @@ from novacron.dwcp.link import (
 from novacron.errors import DwcpError, NativeError
 from novacron.record import Record
 
-EVENTS_AT_ONCE: Final = 64
-STREAM_EVENTS: Final = 1024
+MAX_EVENTS_PER_POLL: Final = 64
+MAX_STREAM_EVENTS: Final = 1024
 """Stream event queue size; overflow is dropped, since :meth:`NativeLink.streams` has the state."""
 
 # Keyed by the enum values in nc_amst.h.
@@ -46,7 +46,7 @@ _STREAM_CHANGES: Final = {1: "up", 2: "lost", 3: "closed"}
 _STREAM_STATES: Final = {1: "greeting", 2: "open", 3: "retiring"}
 _TRANSPORTS: Final = {1: "tcp", 2: "rdma"}
 
-_LOSSES: Final = {
+_LOSS_REASONS: Final = {
     "PROTOCOL": "protocol violation by the peer",
     "INTEGRITY": "a frame was corrupt",
     "DENIED": "the peer failed link authentication",
@@ -64,7 +64,7 @@ class StreamEvent(Record):
     """Why the stream was lost."""
 
 
-class Events:
+class EventDispatcher:
     """Dispatches the C engine's events to their links and objects.
 
     Args:
@@ -80,7 +80,7 @@ class Events:
         self._polling = False
         self._waiters = trio.lowlevel.ParkingLot()
 
-    async def until(self, done: trio.Event) -> None:
+    async def dispatch_until(self, done: trio.Event) -> None:
         """Dispatch engine events until a handler sets *done*.
 
         Any waiter can dispatch, so objects can be closed after the engine's task is cancelled.
@@ -110,8 +110,8 @@ class NativeEngine:
         self._pointer = c.result(
             "struct nc_amst *", "cannot start the AMST engine", c.lib.nc_amst_open, wanted
         )
-        self._polled = c.ffi.new("struct nc_amst_event[]", EVENTS_AT_ONCE)
-        self._events = Events(c.lib.nc_amst_event_fd(self._pointer), self._poll)
+        self._polled = c.ffi.new("struct nc_amst_event[]", MAX_EVENTS_PER_POLL)
+        self._events = EventDispatcher(c.lib.nc_amst_event_fd(self._pointer), self._poll)
         self._links: dict[int, NativeLink] = {}
         self._dispatching = trio.CancelScope()
         self._closed = False
@@ -187,7 +187,7 @@ class NativeEngine:
         finally:
             c.lib.nc_crypto_wipe(options.secret, 32)
         link = NativeLink(self, pointer, options, peer, tuple(codecs))
-        self._events.handlers[tag] = link._handle
+        self._events.handlers[tag] = link._handle_event
         self._links[tag] = link
         return link
 
@@ -206,12 +206,12 @@ class NativeEngine:
     async def _dispatch(self, *, task_status: trio.TaskStatus[None]) -> None:
         with self._dispatching:
             task_status.started()
-            await self._events.until(trio.Event())
+            await self._events.dispatch_until(trio.Event())
 
     def _poll(self) -> Pointer:
         if not self._pointer:  # the task was woken just before it was cancelled
             return ()
-        count = self._c.lib.nc_amst_poll(self._pointer, self._polled, EVENTS_AT_ONCE)
+        count = self._c.lib.nc_amst_poll(self._pointer, self._polled, MAX_EVENTS_PER_POLL)
         return self._polled[0:count]
 
 
@@ -240,11 +240,13 @@ class NativeLink:
         self._tag: int = options.tag
         self._pointer = pointer
         self._objects: set[NativeTransmission] = set()
-        self._over = trio.Event()
-        self._gone = trio.Event()
+        self._ended = trio.Event()
+        self._stopped = trio.Event()
         self._closing = False
         self._reason: DwcpError | None = None
-        self._say, self.stream_events = trio.open_memory_channel[StreamEvent](STREAM_EVENTS)
+        self._event_sender, self.stream_events = trio.open_memory_channel[StreamEvent](
+            MAX_STREAM_EVENTS
+        )
 
     @property
     def busy(self) -> bool:
@@ -252,9 +254,9 @@ class NativeLink:
         return bool(self._objects)
 
     @property
-    def sends(self) -> bool:
+    def is_sending(self) -> bool:
         """Whether this end has anything left to send."""
-        return any(moving.sends for moving in self._objects)
+        return any(transmission.is_sending for transmission in self._objects)
 
     # Streams -------------------------------------------------------------------------------
 
@@ -264,7 +266,7 @@ class NativeLink:
         Raises:
           LinkLostError: the link has ended.
         """
-        if why := self._adopt(self._c.lib.nc_amst_link_dialled, sock, stream_id):
+        if why := self._adopt_connection(self._c.lib.nc_amst_link_dialled, sock, stream_id):
             raise LinkLostError("cannot add a connection to the link", why=why)
 
     def add_accepted(self, sock: socket.socket, hello: bytes) -> None:
@@ -273,7 +275,9 @@ class NativeLink:
         Raises:
           StreamDeniedError: the hello fails authentication.
         """
-        if why := self._adopt(self._c.lib.nc_amst_link_accepted, sock, hello, len(hello)):
+        if why := self._adopt_connection(
+            self._c.lib.nc_amst_link_accepted, sock, hello, len(hello)
+        ):
             raise StreamDeniedError("data connection refused", why=why)
 
     def add_rdma(self, channel: Channel, stream_id: int) -> None:
@@ -282,33 +286,35 @@ class NativeLink:
         Raises:
           LinkLostError: the link has ended, or the stream id was already used.
         """
-        if why := self._adopt(self._c.lib.nc_amst_link_rdma, channel, stream_id):
+        if why := self._adopt_connection(self._c.lib.nc_amst_link_rdma, channel, stream_id):
             raise LinkLostError("cannot add an RDMA channel to the link", why=why)
 
-    def _adopt(self, function: Pointer, connection: socket.socket | Channel, *more: Any) -> str:
+    def _adopt_connection(
+        self, function: Pointer, connection: socket.socket | Channel, *more: Any
+    ) -> str:
         """Hand *connection* to the engine; return the refusal reason, or "" on success."""
         if self._closing:
             connection.close()
-            raise self._lost()
+            raise self._lost_error()
         try:
             self._c.call("cannot add a stream", function, self._pointer, connection.detach(), *more)
         except NativeError as exc:
             return exc.why
         return ""
 
-    def retire(self, stream_id: int) -> None:
+    def retire_stream(self, stream_id: int) -> None:
         """Close a stream once its in-flight data has arrived; ignore an unknown stream."""
         if not self._closing:
             self._c.lib.nc_amst_link_retire(self._pointer, stream_id, self._c.ffi.NULL)
 
     def streams(self) -> list[StreamStatistics]:
-        if self._gone.is_set():
+        if self._stopped.is_set():
             return []
         c = self._c
         found, count = c.ffi.new("struct nc_amst_stream_info[]", MAX_STREAMS), c.ffi.new("size_t *")
         c.lib.nc_amst_link_streams(self._pointer, found, MAX_STREAMS, count)
         return [
-            record_of(
+            struct_to_record(
                 StreamStatistics,
                 info,
                 state=_STREAM_STATES[info.state],
@@ -322,11 +328,11 @@ class NativeLink:
         ]
 
     def counters(self) -> LinkCounters:
-        if self._gone.is_set():
+        if self._stopped.is_set():
             return LinkCounters()
         info = self._c.ffi.new("struct nc_amst_link_info *")
         self._c.lib.nc_amst_link_info(self._pointer, info)
-        return record_of(LinkCounters, info)
+        return struct_to_record(LinkCounters, info)
 
     # Link interface ------------------------------------------------------------------------
 
@@ -364,33 +370,35 @@ class NativeLink:
     ) -> NativeTransmission:
         tag = next(self._events.tags)
         arguments = tag, number, fd, chunk_bytes, priority, window_bytes
-        return self._start(tag, self._c.lib.nc_amst_pipe_send, arguments, sending=True)
+        return self._start_transmission(tag, self._c.lib.nc_amst_pipe_send, arguments, sending=True)
 
     def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> NativeTransmission:
         tag = next(self._events.tags)
         arguments = tag, number, fd, window_bytes
-        return self._start(tag, self._c.lib.nc_amst_pipe_receive, arguments, sending=False)
+        return self._start_transmission(
+            tag, self._c.lib.nc_amst_pipe_receive, arguments, sending=False
+        )
 
     def limit(self, bytes_per_second: int) -> None:
         if not self._closing:
             self._c.lib.nc_amst_link_limit(self._pointer, bytes_per_second)
 
-    def pace(self, bytes_per_second: int) -> None:
+    def set_pacing_rate(self, bytes_per_second: int) -> None:
         """Set the total pacing rate of the link's TCP streams; 0 disables pacing."""
         if not self._closing:
             self._c.lib.nc_amst_link_pace(self._pointer, bytes_per_second)
 
-    def senders(self, most: int) -> None:
+    def set_max_senders(self, count: int) -> None:
         """Limit the number of streams that send payload; 0 for no limit."""
         if not self._closing:
-            self._c.lib.nc_amst_link_senders(self._pointer, most)
+            self._c.lib.nc_amst_link_senders(self._pointer, count)
 
-    def weigh(self, priority: int, weight: int) -> None:
+    def set_weight(self, priority: int, weight: int) -> None:
         """Set the scheduling weight (1 to 1000) of traffic class 1, 2 or 3."""
         c = self._c
         c.call("cannot set a weight", c.lib.nc_amst_link_weight, self._pointer, priority, weight)
 
-    def use_congestion(self, stream_id: int, name: str) -> str:
+    def set_congestion(self, stream_id: int, name: str) -> str:
         """Set an open stream's congestion control; return the error text, or "" if none."""
         if self._closing:
             return ""
@@ -398,11 +406,11 @@ class NativeLink:
         try:
             c.call(what, c.lib.nc_amst_link_congestion, self._pointer, stream_id, name.encode())
         except NativeError as exc:
-            gone = isinstance(exc, NativeNotFoundError) and not self._has(stream_id)
+            gone = isinstance(exc, NativeNotFoundError) and not self._has_stream(stream_id)
             return "" if gone else exc.why or exc.what
         return ""
 
-    def _has(self, stream_id: int) -> bool:
+    def _has_stream(self, stream_id: int) -> bool:
         return any(stream.id == stream_id for stream in self.streams())
 
     def statistics(self) -> LinkStatistics:
@@ -412,37 +420,37 @@ class NativeLink:
         """Abort the link with *reason*; the caller must still close it."""
         if self._reason is None:
             self._reason = reason
-            self._over.set()
+            self._ended.set()
             self._c.lib.nc_amst_link_abort(self._pointer)
 
     @property
-    def over(self) -> bool:
+    def has_ended(self) -> bool:
         """Whether the link has ended."""
-        return self._over.is_set()
+        return self._ended.is_set()
 
     async def wait_ended(self) -> DwcpError:
-        await self._over.wait()
+        await self._ended.wait()
         assert self._reason is not None
         return self._reason
 
     async def aclose(self) -> None:
         if self._closing:
-            await self._gone.wait()
+            await self._stopped.wait()
             return
         self._closing = True
         self.end(LinkLostError("the link was closed locally"))
         with trio.CancelScope(shield=True):
-            await self._events.until(self._gone)
-            for moving in list(self._objects):
-                await moving.aclose()
+            await self._events.dispatch_until(self._stopped)
+            for transmission in list(self._objects):
+                await transmission.aclose()
         self._c.lib.nc_amst_link_free(self._pointer)
         self._pointer = None
         del self._engine._links[self._tag], self._events.handlers[self._tag]
-        self._say.close()
+        self._event_sender.close()
 
     # Internals -----------------------------------------------------------------------------
 
-    def _lost(self) -> LinkLostError:
+    def _lost_error(self) -> LinkLostError:
         why = str(self._reason) if self._reason is not None else ""
         return LinkLostError("the link ended", why=why)
 
@@ -453,9 +461,11 @@ class NativeLink:
         struct = self._c.ffi.new(f"struct nc_amst_{'source' if sending else 'target'} *", fields)
         chunks = chunk_count(fields["size"], fields["chunk"])
         pinned = fields["memory"], fields["base_memory"]  # the engine copies everything else
-        return self._start(tag, function, (struct,), sending=sending, chunks=chunks, pinned=pinned)
+        return self._start_transmission(
+            tag, function, (struct,), sending=sending, chunks=chunks, pinned=pinned
+        )
 
-    def _start(
+    def _start_transmission(
         self,
         tag: int,
         function: Pointer,
@@ -466,7 +476,7 @@ class NativeLink:
         pinned: object = None,
     ) -> NativeTransmission:
         if self._reason is not None:
-            raise self._lost()
+            raise self._lost_error()
         what = "cannot transfer the object" if pinned else "cannot open the byte stream"
         try:
             pointer = self._c.result(
@@ -474,20 +484,20 @@ class NativeLink:
             )
         except NativeError as exc:
             raise LinkLostError(what, why=exc.why) from exc
-        moving = NativeTransmission(
+        transmission = NativeTransmission(
             self, tag, pointer, sending=sending, chunks=chunks, pinned=pinned
         )
-        self._events.handlers[tag] = moving._handle
-        self._objects.add(moving)
-        return moving
+        self._events.handlers[tag] = transmission._handle_event
+        self._objects.add(transmission)
+        return transmission
 
-    def _handle(self, event: Pointer) -> None:
+    def _handle_event(self, event: Pointer) -> None:
         if event.kind == self._c.lib.NC_AMST_LINK_ENDED:
-            self._gone.set()
+            self._stopped.set()
             return
         kind = _STREAM_CHANGES[event.kind]
-        reason = Failure.of(event).reason(_LOSSES) if kind == "lost" else ""
+        reason = Failure.from_event(event).reason(_LOSS_REASONS) if kind == "lost" else ""
         with contextlib.suppress(
             trio.WouldBlock, trio.BrokenResourceError, trio.ClosedResourceError
         ):
-            self._say.send_nowait(StreamEvent(kind, event.stream, reason))
+            self._event_sender.send_nowait(StreamEvent(kind, event.stream, reason))

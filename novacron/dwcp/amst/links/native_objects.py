@@ -10,20 +10,20 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from novacron._native.ffi import Pointer, native, record_of
+from novacron._native.ffi import Pointer, native, struct_to_record
 from novacron._native.hde import CODECS
 from novacron.dwcp.errors import (
     REFUSALS,
-    SOURCE_SHRANK,
+    SOURCE_TRUNCATED,
     LinkLostError,
     ObjectRefusedError,
-    unreadable,
-    unwritable,
+    source_read_error,
+    target_write_error,
 )
 from novacron.dwcp.hde.report import (
-    NOTHING,
+    CODEC_LEVELS,
+    EMPTY_REPORT,
     REASONS,
-    RUNGS,
     Coded,
     CodingReport,
     Decision,
@@ -50,9 +50,9 @@ class Failure(Record):
     why: str = ""
 
     @classmethod
-    def of(cls, event: Pointer) -> Failure:
+    def from_event(cls, event: Pointer) -> Failure:
         c = native()
-        return record_of(
+        return struct_to_record(
             cls, event, code=c.text(c.lib.nc_err_name(event.code)), why=c.text(event.why)
         )
 
@@ -94,32 +94,32 @@ class NativeTransmission:
         self._failure: Failure | None = None
         # Cached results, returned after the object is freed.
         self._progress = Progress(0, 0, 0, 0, 0, chunks)
-        self._report = NOTHING
+        self._coding_report = EMPTY_REPORT
         self._bitmap = b""
         self._leaves = array("I")
 
     @property
-    def sends(self) -> bool:
+    def is_sending(self) -> bool:
         return self._sending and not self._finished.is_set()
 
     async def wait(self) -> None:
         await self._finished.wait()
         if self._failure is not None:
-            raise self._error(self._failure)
+            raise self._to_error(self._failure)
 
     def progress(self) -> Progress:
         if self._pointer:
             info = self._c.ffi.new("struct nc_amst_object_info *")
             self._c.lib.nc_amst_object_info(self._pointer, info)
-            self._progress = record_of(Progress, info)
+            self._progress = struct_to_record(Progress, info)
         return self._progress
 
     def coding(self) -> CodingReport:
         if self._pointer:
             info = self._c.ffi.new("struct nc_amst_coding_info *")
             self._c.lib.nc_amst_object_coding(self._pointer, info)
-            self._report = _report(info)
-        return self._report
+            self._coding_report = _coding_report(info)
+        return self._coding_report
 
     def pause(self, paused: bool) -> None:
         if self._pointer:
@@ -155,7 +155,7 @@ class NativeTransmission:
             self._closing = True
             self._c.lib.nc_amst_object_abort(self._pointer)
         with trio.CancelScope(shield=True):
-            await self._link._events.until(self._ended)
+            await self._link._events.dispatch_until(self._ended)
         if not self._pointer:
             return
         progress = self.progress()
@@ -171,25 +171,25 @@ class NativeTransmission:
             self._failure = Failure("CLOSED")
             self._finished.set()
 
-    def _handle(self, event: Pointer) -> None:
+    def _handle_event(self, event: Pointer) -> None:
         if event.kind == self._c.lib.NC_AMST_OBJECT_ENDED:
             self._ended.set()
             return
         if event.kind == self._c.lib.NC_AMST_OBJECT_FAILED:
-            self._failure = Failure.of(event)
+            self._failure = Failure.from_event(event)
         self._finished.set()
 
-    def _error(self, failure: Failure) -> DwcpError:
+    def _to_error(self, failure: Failure) -> DwcpError:
         if failure.refused and failure.code == "CLOSED":
             # The peer refuses objects with CLOSED when it ends the link, so this is retryable.
             return LinkLostError("the link ended", why="the peer closed the link")
         if failure.refused:
             return ObjectRefusedError("the peer refused the object", why=failure.reason(REFUSALS))
         if failure.code == "CLOSED":
-            return self._link._lost()
+            return self._link._lost_error()
         if self._sending:
-            return unreadable(failure.reason({"LIMIT": SOURCE_SHRANK}))
-        return unwritable(failure.reason(REFUSALS), failure.os_errno)
+            return source_read_error(failure.reason({"LIMIT": SOURCE_TRUNCATED}))
+        return target_write_error(failure.reason(REFUSALS), failure.os_errno)
 
 
 def storage_fields(storage: Source | Target, have: Have | None) -> dict[str, Any]:
@@ -221,12 +221,12 @@ def source_fields(source: Source, have: Have | None) -> dict[str, Any]:
     return fields
 
 
-def _report(info: Pointer) -> CodingReport:
+def _coding_report(info: Pointer) -> CodingReport:
     raw, lz4, zstd = map(Coded, info.chunks, info.bytes, info.wire_bytes)
     epoch = time.time() - time.monotonic()
     ring = len(info.changes)
     changes = [info.changes[number % ring] for number in range(info.change_count)[-ring:]]
-    return record_of(
+    return struct_to_record(
         CodingReport,
         info,
         zero=Coded(info.zero_chunks, info.zero_bytes, 0),
@@ -236,12 +236,12 @@ def _report(info: Pointer) -> CodingReport:
         delta=Coded(info.delta_chunks, info.delta_bytes, info.delta_wire_bytes),
         cpu_seconds=StageSeconds(*(ns / 1e9 for ns in info.cpu_ns)),
         decisions=tuple(
-            record_of(
+            struct_to_record(
                 Decision,
                 change,
                 at=epoch + change.at_ns / 1e9,
-                before=RUNGS[getattr(change, "from")],
-                after=RUNGS[change.to],
+                before=CODEC_LEVELS[getattr(change, "from")],
+                after=CODEC_LEVELS[change.to],
                 why=REASONS[change.why],
             )
             for change in changes

@@ -35,7 +35,7 @@ from novacron.record import Record
 V1: Final = 1
 V3: Final = 3
 MAX_STREAMS: Final = 256
-MAX_WINDOW: Final = 1 << 40
+MAX_WINDOW_BYTES: Final = 1 << 40
 KNOWN_TRANSPORTS: Final = ("rdma",)
 """Transports besides TCP. Unknown names from a peer are never echoed into the status."""
 
@@ -76,7 +76,7 @@ class LinkAsk(Message):
         "mode": one_of("auto", "datacenter", "internet", "hybrid"),
         "max_streams": integer(1, MAX_STREAMS),
         "chunk_bytes": integer(MIN_CHUNK_BYTES, MAX_CHUNK_BYTES),
-        "window_bytes": integer(MIN_CHUNK_BYTES, MAX_WINDOW),
+        "window_bytes": integer(MIN_CHUNK_BYTES, MAX_WINDOW_BYTES),
         "codecs": list_of(text(16), 16, 1),
         "movers": list_of(text(16), 16, 1),
         "congestion": text(16),
@@ -108,7 +108,7 @@ class LinkAnswer(Message):
         "encryption": boolean,
         "max_streams": integer(1, MAX_STREAMS),
         "chunk_bytes": integer(MIN_CHUNK_BYTES, MAX_CHUNK_BYTES),
-        "window_bytes": integer(MIN_CHUNK_BYTES, MAX_WINDOW),
+        "window_bytes": integer(MIN_CHUNK_BYTES, MAX_WINDOW_BYTES),
         "codecs": list_of(text(16), 16, 1),
         "movers": list_of(text(16), 16, 1),
         "port": integer(1, 65535),
@@ -152,7 +152,7 @@ class RdmaAsk(Message):
     offer: Any
 
 
-class Abilities(Record):
+class Capabilities(Record):
     """A node's link capabilities and preferences."""
 
     versions: tuple[int, ...]
@@ -185,165 +185,173 @@ class Agreement(Record):
     why: str
 
 
-def ask(abilities: Abilities) -> LinkAsk:
+def build_request(capabilities: Capabilities) -> LinkAsk:
     """Build a link request with a fresh link id and nonce."""
     return LinkAsk(
-        versions=list(abilities.versions),
+        versions=list(capabilities.versions),
         link=secrets.token_bytes(16),
         random=secrets.token_bytes(32),
-        encryption=abilities.encryption,
-        mode=abilities.mode,
-        max_streams=abilities.max_streams,
-        chunk_bytes=abilities.chunk_bytes,
-        window_bytes=abilities.window_bytes,
-        codecs=list(abilities.codecs),
-        movers=list(abilities.movers),
-        congestion=abilities.congestion,
+        encryption=capabilities.encryption,
+        mode=capabilities.mode,
+        max_streams=capabilities.max_streams,
+        chunk_bytes=capabilities.chunk_bytes,
+        window_bytes=capabilities.window_bytes,
+        codecs=list(capabilities.codecs),
+        movers=list(capabilities.movers),
+        congestion=capabilities.congestion,
     )
 
 
-def answer(asked: LinkAsk, abilities: Abilities, *, port: int) -> LinkAnswer:
+def build_response(request: LinkAsk, capabilities: Capabilities, *, port: int) -> LinkAnswer:
     """Negotiate a link request; raise LinkRefusedError if no version or codec is shared."""
-    version = next((v for v in abilities.versions if v in asked.versions), None)
+    version = next((v for v in capabilities.versions if v in request.versions), None)
     if version is None:
         raise LinkRefusedError(
             "no common transport protocol version",
-            why=f"the initiator offered {_numbers(asked.versions)}, the acceptor supports {_numbers(abilities.versions)}",
+            why=f"the initiator offered {_format_versions(request.versions)}, the acceptor supports {_format_versions(capabilities.versions)}",
             remedy="check dwcp.amst.protocol on both nodes",
             key="dwcp.amst.protocol",
         )
-    codecs = [codec for codec in abilities.codecs if codec in asked.codecs]
+    codecs = [codec for codec in capabilities.codecs if codec in request.codecs]
     if not codecs:
         raise LinkRefusedError("the nodes have no codec in common")
-    movers = [transport for transport in abilities.movers if transport in asked.movers] or ["tcp"]
-    encryption = _encrypts(asked.encryption, asked.mode, abilities.encryption, abilities.mode)
+    movers = [transport for transport in capabilities.movers if transport in request.movers] or [
+        "tcp"
+    ]
+    encryption = _should_encrypt(
+        request.encryption, request.mode, capabilities.encryption, capabilities.mode
+    )
     return LinkAnswer(
         version=version,
         random=secrets.token_bytes(32),
         encryption=encryption,
-        max_streams=min(asked.max_streams, abilities.max_streams),
-        chunk_bytes=min(asked.chunk_bytes, abilities.chunk_bytes),
-        window_bytes=abilities.window_bytes,
+        max_streams=min(request.max_streams, capabilities.max_streams),
+        chunk_bytes=min(request.chunk_bytes, capabilities.chunk_bytes),
+        window_bytes=capabilities.window_bytes,
         codecs=codecs,
         movers=movers,
         port=port,
-        congestion=abilities.congestion,
-        why="; ".join(_reductions(asked, abilities, version, encryption)),
+        congestion=capabilities.congestion,
+        why="; ".join(_describe_downgrades(request, capabilities, version, encryption)),
     )
 
 
-def _reductions(
-    asked: LinkAsk, abilities: Abilities, version: int, encryption: bool
+def _describe_downgrades(
+    request: LinkAsk, capabilities: Capabilities, version: int, encryption: bool
 ) -> Iterator[str]:
     """Yield a description of each negotiated downgrade, worded for display on both nodes."""
-    if version < max(asked.versions):
+    if version < max(request.versions):
         yield f"version {version}: the acceptor supports no newer version"
-    elif version < max(abilities.versions):
+    elif version < max(capabilities.versions):
         yield f"version {version}: the initiator supports no newer version"
-    if encryption and not (asked.encryption and abilities.encryption):
-        if asked.encryption or abilities.encryption:
-            side = "initiator" if asked.encryption else "acceptor"
+    if encryption and not (request.encryption and capabilities.encryption):
+        if request.encryption or capabilities.encryption:
+            side = "initiator" if request.encryption else "acceptor"
             yield f"encrypted: the {side} requires encryption"
         else:
-            side = "initiator" if asked.mode != DATACENTER else "acceptor"
+            side = "initiator" if request.mode != DATACENTER else "acceptor"
             yield f"encrypted: the {side} is not in datacenter mode"
-    for transport in sorted({*asked.movers, *abilities.movers} - {"tcp"}):
-        if transport not in abilities.movers and transport in KNOWN_TRANSPORTS:
+    for transport in sorted({*request.movers, *capabilities.movers} - {"tcp"}):
+        if transport not in capabilities.movers and transport in KNOWN_TRANSPORTS:
             yield f"no {transport}: unavailable on the acceptor"
-        elif transport not in asked.movers:
+        elif transport not in request.movers:
             yield f"no {transport}: unavailable on the initiator"
     for what, asks, answers in (
-        ("streams", asked.max_streams, abilities.max_streams),
-        ("bytes per chunk", asked.chunk_bytes, abilities.chunk_bytes),
+        ("streams", request.max_streams, capabilities.max_streams),
+        ("bytes per chunk", request.chunk_bytes, capabilities.chunk_bytes),
     ):
         if asks != answers:
             side = "initiator" if asks < answers else "acceptor"
             yield f"at most {min(asks, answers)} {what}: the {side}'s limit"
 
 
-def agreed_by_asker(asked: LinkAsk, answered: LinkAnswer) -> Agreement:
+def initiator_agreement(request: LinkAsk, response: LinkAnswer) -> Agreement:
     """Validate a link response against its request; raise LinkRefusedError on a mismatch."""
     fault = ""
-    if answered.version not in asked.versions:
-        fault = f"the peer chose version {answered.version}, which was not offered"
-    elif not answered.encryption and (asked.encryption or asked.mode != DATACENTER):
+    if response.version not in request.versions:
+        fault = f"the peer chose version {response.version}, which was not offered"
+    elif not response.encryption and (request.encryption or request.mode != DATACENTER):
         fault = "the peer disabled encryption"
-    elif answered.chunk_bytes > asked.chunk_bytes or answered.max_streams > asked.max_streams:
+    elif response.chunk_bytes > request.chunk_bytes or response.max_streams > request.max_streams:
         fault = "the peer exceeded the requested chunk size or stream count"
-    elif not set(answered.codecs) <= set(asked.codecs):
+    elif not set(response.codecs) <= set(request.codecs):
         fault = "the peer chose a codec that was not offered"
-    elif not set(answered.movers) <= {*asked.movers, "tcp"}:
+    elif not set(response.movers) <= {*request.movers, "tcp"}:
         fault = "the peer chose a transport that was not offered"
     if fault:
         raise LinkRefusedError("the peer's link response does not match the request", why=fault)
-    return _agreement(
-        asked, answered, answered.window_bytes, asked.window_bytes, answered.congestion
+    return _build_agreement(
+        request, response, response.window_bytes, request.window_bytes, response.congestion
     )
 
 
-def agreed_by_answerer(asked: LinkAsk, answered: LinkAnswer) -> Agreement:
-    return _agreement(asked, answered, asked.window_bytes, answered.window_bytes, asked.congestion)
+def acceptor_agreement(request: LinkAsk, response: LinkAnswer) -> Agreement:
+    return _build_agreement(
+        request, response, request.window_bytes, response.window_bytes, request.congestion
+    )
 
 
-def _agreement(
-    asked: LinkAsk, answered: LinkAnswer, send_window: int, receive_window: int, congestion: str
+def _build_agreement(
+    request: LinkAsk, response: LinkAnswer, send_window: int, receive_window: int, congestion: str
 ) -> Agreement:
     return Agreement(
-        link_id=asked.link,
-        version=answered.version,
-        encryption=answered.encryption,
-        max_streams=answered.max_streams,
-        chunk_bytes=answered.chunk_bytes,
-        send_window=max(send_window, answered.chunk_bytes),
-        receive_window=max(receive_window, answered.chunk_bytes),
-        movers=tuple(answered.movers),
-        codecs=tuple(answered.codecs),
+        link_id=request.link,
+        version=response.version,
+        encryption=response.encryption,
+        max_streams=response.max_streams,
+        chunk_bytes=response.chunk_bytes,
+        send_window=max(send_window, response.chunk_bytes),
+        receive_window=max(receive_window, response.chunk_bytes),
+        movers=tuple(response.movers),
+        codecs=tuple(response.codecs),
         congestion=congestion,
-        why=answered.why,
+        why=response.why,
     )
 
 
-def first_streams(wanted: int, mode: str, *, same_host: bool) -> int:
+def initial_streams(configured: int, mode: str, *, same_host: bool) -> int:
     """Return a link's initial stream count: *configured*, or if 0 a default for *mode*."""
-    if wanted:
-        return wanted
+    if configured:
+        return configured
     if same_host:
         return 1
     return 4 if mode == DATACENTER else 8
 
 
-def _encrypts(asks: bool, asker_mode: str, answers: bool, answerer_mode: str) -> bool:
+def _should_encrypt(
+    initiator_on: bool, initiator_mode: str, acceptor_on: bool, acceptor_mode: str
+) -> bool:
     """Return whether to encrypt: always, unless both nodes disable it in datacenter mode."""
-    both_off = not asks and not answers
-    return not (both_off and asker_mode == answerer_mode == DATACENTER)
+    both_off = not initiator_on and not acceptor_on
+    return not (both_off and initiator_mode == acceptor_mode == DATACENTER)
 
 
-def _numbers(versions: Any) -> str:
+def _format_versions(versions: Any) -> str:
     return ", ".join(map(str, versions))
 
 
 # --- Keys ------------------------------------------------------------------------------------
 
 
-def link_secret(asked: LinkAsk, answered: LinkAnswer) -> bytearray:
+def link_secret(request: LinkAsk, response: LinkAnswer) -> bytearray:
     """Derive the link's 32-byte secret, which the caller must :func:`wipe`.
 
     HKDF-Extract (RFC 5869) of both nonces, salted with a hash of the request and response.
     """
-    salt = hashlib.sha256(pack(asked) + pack(answered)).digest()
-    material = bytearray(asked.random + answered.random)
+    salt = hashlib.sha256(pack(request) + pack(response)).digest()
+    material = bytearray(request.random + response.random)
     try:
         return bytearray(hmac.new(salt, material, hashlib.sha256).digest())
     finally:
         wipe(material)
 
 
-def link_context(link_id: bytes, asker: str, answerer: str) -> bytes:
+def link_context(link_id: bytes, initiator: str, acceptor: str) -> bytes:
     """Return the key derivation context: SHA-256 of the link id and both node ids.
 
     Node ids are used rather than certificates, which can be renewed while a link is open.
     """
-    return hashlib.sha256(link_id + asker.encode() + b"\0" + answerer.encode()).digest()
+    return hashlib.sha256(link_id + initiator.encode() + b"\0" + acceptor.encode()).digest()
 
 
 def wipe(secret: bytearray) -> None:

@@ -21,26 +21,26 @@ logger = logging.getLogger("novacron.dwcp")
 
 SLAB_BYTES: Final = 16 * 1024 * 1024
 """Registered memory per channel direction: fills a fast link, yet is quick to lock."""
-MOST_SLOTS: Final = 32
-LEAST_SLOTS: Final = 4
-PAGE: Final = 4096
-OPEN_TIMEOUT: Final = 5.0
+MAX_SLOTS: Final = 32
+MIN_SLOTS: Final = 4
+PAGE_BYTES: Final = 4096
+OPEN_TIMEOUT_SECONDS: Final = 5.0
 """A faulty device can block in its driver for a long time."""
-ASK_TIMEOUT: Final = 15.0
-WATCH_EVERY: Final = 1.0
-LOOK_AGAIN: Final = 10.0
+REQUEST_TIMEOUT_SECONDS: Final = 15.0
+POLL_INTERVAL_SECONDS: Final = 1.0
+REOPEN_INTERVAL_SECONDS: Final = 10.0
 
 
 class Rdma:
     """The node's RDMA device. :meth:`run` never fails; :attr:`why` explains unavailability."""
 
-    def __init__(self, *, wanted: bool, device: str | None) -> None:
-        self._wanted = wanted
+    def __init__(self, *, enabled: bool, device: str | None) -> None:
+        self._enabled = enabled
         self._device_name = device
         self._device: Device | None = None
         self._opening = 0
         self._running = trio.CancelScope()
-        self.why = "RDMA has not been probed yet" if wanted else "dwcp.amst.rdma is off"
+        self.why = "RDMA has not been probed yet" if enabled else "dwcp.amst.rdma is off"
 
     @property
     def usable(self) -> bool:
@@ -59,16 +59,16 @@ class Rdma:
         with self._running:
             await self._open()
             while (device := self._device) is not None:
-                await self._watch(device)
+                await self._wait_for_removal(device)
                 while not self.usable:
-                    await trio.sleep(LOOK_AGAIN)
-                    await self._open_again()
+                    await trio.sleep(REOPEN_INTERVAL_SECONDS)
+                    await self._reopen_device()
 
     async def _open(self) -> None:
-        if not self._wanted:
+        if not self._enabled:
             return
-        self.why = f"the RDMA device did not respond within {OPEN_TIMEOUT:g} s"
-        with trio.move_on_after(OPEN_TIMEOUT):
+        self.why = f"the RDMA device did not respond within {OPEN_TIMEOUT_SECONDS:g} s"
+        with trio.move_on_after(OPEN_TIMEOUT_SECONDS):
             try:
                 self._device = await self._open_device()
                 self.why = ""
@@ -82,8 +82,8 @@ class Rdma:
                 extra={"key": "dwcp.amst.rdma_device"},
             )
 
-    async def _open_again(self) -> None:
-        with trio.move_on_after(OPEN_TIMEOUT):
+    async def _reopen_device(self) -> None:
+        with trio.move_on_after(OPEN_TIMEOUT_SECONDS):
             try:
                 self._device = await self._open_device()
             except NativeError:
@@ -96,9 +96,9 @@ class Rdma:
         name = self._device_name or ""
         return await trio.to_thread.run_sync(native.open_device, name, abandon_on_cancel=True)
 
-    async def _watch(self, device: Device) -> None:
+    async def _wait_for_removal(self, device: Device) -> None:
         while not device.lost:  # noqa: ASYNC110  # removal has no notification
-            await trio.sleep(WATCH_EVERY)
+            await trio.sleep(POLL_INTERVAL_SECONDS)
         self.why = f"device {device.name} was removed or failed"
         await self._close()
 
@@ -123,8 +123,8 @@ class Rdma:
         if device is None:
             raise DwcpUnavailableError("RDMA is unavailable", why=self.why)
         frame = HEADER_BYTES + chunk_bytes + CHECKSUM_BYTES + TAG_BYTES
-        slot_bytes = -(-frame // PAGE) * PAGE
-        slots = min(MOST_SLOTS, max(LEAST_SLOTS, SLAB_BYTES // slot_bytes))
+        slot_bytes = -(-frame // PAGE_BYTES) * PAGE_BYTES
+        slots = min(MAX_SLOTS, max(MIN_SLOTS, SLAB_BYTES // slot_bytes))
         self._opening += 1
         try:
             return await trio.to_thread.run_sync(device.open_channel, slots, slot_bytes)
@@ -135,8 +135,8 @@ class Rdma:
         """Negotiate an RDMA channel with the peer and add it to *link*, or raise NovaCronError."""
         channel = await self.open_channel(link.max_chunk_bytes)
         try:
-            ask = RdmaAsk(link=link.link_id, stream=stream_id, offer=offer_of(channel))
-            body = await session.request("amst.rdma", pack(ask), within=ASK_TIMEOUT)
+            ask = RdmaAsk(link=link.link_id, stream=stream_id, offer=build_offer(channel))
+            body = await session.request("amst.rdma", pack(ask), within=REQUEST_TIMEOUT_SECONDS)
             await connect(channel, unpack(RdmaOffer, body))
         except BaseException:
             channel.close()
@@ -154,5 +154,5 @@ async def connect(channel: Channel, offer: RdmaOffer) -> None:
     await trio.to_thread.run_sync(channel.connect, Peer(**offer._asdict()))
 
 
-def offer_of(channel: Channel) -> RdmaOffer:
+def build_offer(channel: Channel) -> RdmaOffer:
     return RdmaOffer(**channel.local()._asdict())

@@ -16,20 +16,20 @@ import trio
 from novacron.address import is_loopback
 from novacron.config.schema import AcpSettings, AmstSettings
 from novacron.dwcp.amst.links import negotiation
-from novacron.dwcp.amst.links.address_book import AddressBook, data_host, dialled_at
+from novacron.dwcp.amst.links.address_book import AddressBook, data_host, dial_address
 from novacron.dwcp.amst.links.congestion import Congestion
 from novacron.dwcp.amst.links.metrics import LINKS, LINKS_ENDED, LINKS_OPENED
 from novacron.dwcp.amst.links.native import NativeEngine
 from novacron.dwcp.amst.links.negotiation import (
-    Abilities,
     Agreement,
+    Capabilities,
     LinkAnswer,
     LinkAsk,
     LinkClose,
     RdmaAsk,
     RdmaOffer,
 )
-from novacron.dwcp.amst.links.rdma import Rdma, connect, offer_of
+from novacron.dwcp.amst.links.rdma import Rdma, build_offer, connect
 from novacron.dwcp.amst.links.supervisor import NativeSupervisor, Supervisor
 from novacron.dwcp.errors import (
     CONFLICT,
@@ -49,18 +49,18 @@ from novacron.record import Record
 
 logger = logging.getLogger("novacron.dwcp")
 
-ASK_TIMEOUT: Final = 15.0
-CROSSING: Final = 2.0
+REQUEST_TIMEOUT_SECONDS: Final = 15.0
+COLLISION_SECONDS: Final = 2.0
 """For this long after a link opens, a request from the peer counts as a simultaneous open."""
-CONFLICT_WAIT: Final = 5.0
+CONFLICT_WAIT_SECONDS: Final = 5.0
 """How long to wait for the peer's link after losing a simultaneous open."""
 NODE_ID_LENGTH: Final = 36
-SAME_HOST_BPS: Final = 4 << 30
+SAME_HOST_BYTES_PER_SECOND: Final = 4 << 30
 """The assumed bandwidth of a same-host link until it is measured."""
-CLOSE_TIMEOUT: Final = 1.0
+CLOSE_TIMEOUT_SECONDS: Final = 1.0
 """Short, because the peer detects a closed link anyway."""
-CHECK_EVERY: Final = 1.0
-RECONNECT_PAUSE: Final = 2.0
+CHECK_INTERVAL_SECONDS: Final = 1.0
+RECONNECT_DELAY_SECONDS: Final = 2.0
 
 
 class LinkEntry(Record):
@@ -68,7 +68,7 @@ class LinkEntry(Record):
     boot_id: str
     agreement: Agreement
     supervisor: Supervisor
-    asked: bool
+    is_initiator: bool
     """This node is the initiator."""
     opened_at: float
     ended: trio.Event
@@ -111,7 +111,7 @@ class Links:
         self._open_v1 = open_v1
         self._acp = acp
         self._mode_of = mode_of or (lambda peer: mode)
-        self._abilities = Abilities(
+        self._capabilities = Capabilities(
             versions=versions,
             encryption=settings.encryption == "on",
             mode=mode,
@@ -123,7 +123,7 @@ class Links:
         )
         self._by_peer: dict[str, LinkEntry] = {}
         self._by_id: dict[bytes, LinkEntry] = {}
-        self._asking: dict[str, trio.Event] = {}
+        self._requesting: dict[str, trio.Event] = {}
         self._opened = trio.lowlevel.ParkingLot()
         self._nursery: trio.Nursery | None = None
         self._port = 0
@@ -167,16 +167,16 @@ class Links:
         peer = session.node_id
         while True:
             entry = self._by_peer.get(peer)
-            if entry is not None and entry.supervisor.over:
+            if entry is not None and entry.supervisor.has_ended:
                 await entry.ended.wait()
                 continue
-            if entry is not None and self._current(entry, session):
+            if entry is not None and self._is_same_boot(entry, session):
                 return await entry.supervisor.ready()
-            pending = self._asking.get(peer)
+            pending = self._requesting.get(peer)
             if pending is None:
                 break
             await pending.wait()
-        return await (await self._ask(session)).supervisor.ready()
+        return await (await self._request_link(session)).supervisor.ready()
 
     def find(self, link_id: bytes) -> Link | None:
         """Return the open link with this id, or None."""
@@ -202,9 +202,9 @@ class Links:
         await trio.to_thread.run_sync(self._book.load)
         self._nursery = nursery
         self._port = port
-        self._network.register_handler("amst.link", self._answer)
-        self._network.register_handler("amst.close", self._answer_close)
-        self._network.register_handler("amst.rdma", self._answer_rdma)
+        self._network.register_handler("amst.link", self._handle_link_request)
+        self._network.register_handler("amst.close", self._handle_close)
+        self._network.register_handler("amst.rdma", self._handle_rdma_request)
         nursery.start_soon(self._watch_sessions, nursery)
 
     async def aclose(self) -> None:
@@ -244,85 +244,89 @@ class Links:
 
     # Negotiation -------------------------------------------------------------------------------
 
-    def _current(self, entry: LinkEntry, session: PeerSession) -> bool:
+    def _is_same_boot(self, entry: LinkEntry, session: PeerSession) -> bool:
         """Return whether the peer has not restarted since the link was opened."""
         return session.peer is None or entry.boot_id == session.peer.boot_id
 
-    async def _ask(self, session: PeerSession) -> LinkEntry:
+    async def _request_link(self, session: PeerSession) -> LinkEntry:
         peer = session.node_id
-        self._check_room()
-        done = self._asking[peer] = trio.Event()
+        self._check_link_limit()
+        done = self._requesting[peer] = trio.Event()
         try:
-            asked = negotiation.ask(self._abilities_for(session))
+            request = negotiation.build_request(self._capabilities_for(session))
             try:
-                body = await session.request("amst.link", pack(asked), within=ASK_TIMEOUT)
+                body = await session.request(
+                    "amst.link", pack(request), within=REQUEST_TIMEOUT_SECONDS
+                )
             except NetworkError as exc:
-                entry = await self._their_link(session, exc)
+                entry = await self._wait_for_peer_link(session, exc)
                 if entry is not None:
                     return entry
-                raise _no_link(peer, exc) from exc
-            answered = unpack(LinkAnswer, body)
-            agreement = negotiation.agreed_by_asker(asked, answered)
-            entry = await self._open(session, asked, answered, agreement, initiator=True)
+                raise _link_request_error(peer, exc) from exc
+            response = unpack(LinkAnswer, body)
+            agreement = negotiation.initiator_agreement(request, response)
+            entry = await self._open_link(session, request, response, agreement, initiator=True)
         finally:
-            del self._asking[peer]
+            del self._requesting[peer]
             done.set()
         return entry
 
-    async def _their_link(self, session: PeerSession, refusal: NetworkError) -> LinkEntry | None:
+    async def _wait_for_peer_link(
+        self, session: PeerSession, refusal: NetworkError
+    ) -> LinkEntry | None:
         """Wait for the peer's link if *refusal* reports a simultaneous open; else return None."""
         if refusal.why != CONFLICT:
             return None
-        with trio.move_on_after(CONFLICT_WAIT):
+        with trio.move_on_after(CONFLICT_WAIT_SECONDS):
             while True:
                 entry = self._by_peer.get(session.node_id)
-                if entry is not None and self._current(entry, session):
+                if entry is not None and self._is_same_boot(entry, session):
                     return entry
                 await self._opened.park()
         return None
 
-    def _crosses(self, session: PeerSession, old: LinkEntry | None) -> bool:
+    def _wins_collision(self, session: PeerSession, old: LinkEntry | None) -> bool:
         """Return whether both nodes requested a link at once and this node (lower id) wins."""
         peer = session.node_id
         if self._node_id > peer:
             return False
-        return peer in self._asking or (
+        return peer in self._requesting or (
             old is not None
-            and old.asked
-            and self._current(old, session)
-            and trio.current_time() - old.opened_at < CROSSING
+            and old.is_initiator
+            and self._is_same_boot(old, session)
+            and trio.current_time() - old.opened_at < COLLISION_SECONDS
         )
 
-    async def _answer(self, session: PeerSession, body: bytes) -> bytes:
-        asked = unpack(LinkAsk, body)
+    async def _handle_link_request(self, session: PeerSession, body: bytes) -> bytes:
+        request = unpack(LinkAsk, body)
         peer = session.node_id
         if self._closed:
             raise LinkRefusedError("the node is shutting down")
         old = self._by_peer.get(peer)
-        if self._crosses(session, old):
+        if self._wins_collision(session, old):
             raise LinkConflictError(CONFLICT, why="the request of the node with the lower id wins")
         if old is not None:
             old.supervisor.end(LinkLostError("the link was lost", why="the peer opened a new link"))
             await old.ended.wait()
-        self._check_room()
-        answered = negotiation.answer(
-            asked, self._abilities_for(session, asked.congestion), port=self._port
+        self._check_link_limit()
+        response = negotiation.build_response(
+            request, self._capabilities_for(session, request.congestion), port=self._port
         )
-        agreement = negotiation.agreed_by_answerer(asked, answered)
-        await self._open(session, asked, answered, agreement, initiator=False)
-        return pack(answered)
+        agreement = negotiation.acceptor_agreement(request, response)
+        await self._open_link(session, request, response, agreement, initiator=False)
+        return pack(response)
 
-    def _abilities_for(self, session: PeerSession, asked: str | None = None) -> Abilities:
+    def _capabilities_for(self, session: PeerSession, asked: str | None = None) -> Capabilities:
         """Return the capabilities to offer a peer; *asked* is its congestion control, if known."""
         peer, host = session.node_id, data_host(session)
-        able = self._abilities._replace(
+        able = self._capabilities._replace(
             congestion=self._congestion.classify(peer, host).congestion
             if asked is None
-            else self._congestion.answer(asked, peer, host)[0]
+            else self._congestion.negotiate(asked, peer, host)[0]
         )
         return able._replace(movers=("rdma", "tcp")) if self._rdma.usable else able
 
-    def _check_room(self) -> None:
+    def _check_link_limit(self) -> None:
         if len(self._by_id) >= self._settings.max_links:
             raise LinkRefusedError(
                 "too many links",
@@ -330,11 +334,11 @@ class Links:
                 key="dwcp.amst.max_links",
             )
 
-    async def _open(
+    async def _open_link(
         self,
         session: PeerSession,
-        asked: LinkAsk,
-        answered: LinkAnswer,
+        request: LinkAsk,
+        response: LinkAnswer,
         agreement: Agreement,
         *,
         initiator: bool,
@@ -344,20 +348,22 @@ class Links:
         host = data_host(session)
         version_1 = agreement.version == negotiation.V1
         if version_1:
-            supervisor = await self._open_v1(peer, agreement, host, answered.port, initiator)
+            supervisor = await self._open_v1(peer, agreement, host, response.port, initiator)
         else:
-            supervisor = self._open_v3(peer, asked, answered, agreement, host, initiator=initiator)
+            supervisor = self._open_v3(
+                peer, request, response, agreement, host, initiator=initiator
+            )
         boot_id = session.peer.boot_id if session.peer is not None else ""
         entry = LinkEntry(
             peer, boot_id, agreement, supervisor, initiator, trio.current_time(), trio.Event()
         )
         old = self._by_peer.get(peer)
         if old is not None:
-            old.supervisor.end(_started_again())
+            old.supervisor.end(_peer_restarted_error())
         self._by_peer[peer] = entry
         self._by_id[agreement.link_id] = entry
         LINKS_OPENED.inc(str(agreement.version), "initiator" if initiator else "acceptor")
-        self._count()
+        self._update_link_gauge()
         logger.info(
             "opened a link to %s: version %d, %s",
             peer,
@@ -367,8 +373,8 @@ class Links:
         )
         self._nursery.start_soon(self._supervise, entry)
         self._opened.unpark_all()
-        address = dialled_at(session)
-        if address is not None and self._book.note(peer, address):
+        address = dial_address(session)
+        if address is not None and self._book.record(peer, address):
             try:
                 await trio.to_thread.run_sync(self._book.save)
             except OSError as exc:
@@ -378,8 +384,8 @@ class Links:
     def _open_v3(
         self,
         peer: str,
-        asked: LinkAsk,
-        answered: LinkAnswer,
+        request: LinkAsk,
+        response: LinkAnswer,
         agreement: Agreement,
         host: str,
         *,
@@ -388,7 +394,7 @@ class Links:
         if self._engine is None:
             raise DwcpUnavailableError("this node supports only protocol version 1")
         asker, answerer = (self._node_id, peer) if initiator else (peer, self._node_id)
-        secret = negotiation.link_secret(asked, answered)
+        secret = negotiation.link_secret(request, response)
         try:
             link = self._engine.open_link(
                 peer=peer,
@@ -401,7 +407,9 @@ class Links:
                 send_window=agreement.send_window,
                 receive_window=agreement.receive_window,
                 codecs=agreement.codecs,
-                link_bps=SAME_HOST_BPS if is_loopback(host) else self._congestion.rate(peer),
+                link_bps=SAME_HOST_BYTES_PER_SECOND
+                if is_loopback(host)
+                else self._congestion.rate(peer),
             )
         finally:
             negotiation.wipe(secret)
@@ -412,11 +420,11 @@ class Links:
         return NativeSupervisor(
             link,
             host=host,
-            port=answered.port,
+            port=response.port,
             initiator=initiator,
             settings=self._settings,
             max_streams=agreement.max_streams,
-            start=negotiation.first_streams(
+            start=negotiation.initial_streams(
                 self._settings.streams_start, self._mode_of(peer), same_host=is_loopback(host)
             ),
             congestion=self._congestion,
@@ -426,9 +434,9 @@ class Links:
             rdma_why=self._rdma.why or "the peer has no RDMA device",
         )
 
-    async def _answer_rdma(self, session: PeerSession, body: bytes) -> bytes:
-        asked = unpack(RdmaAsk, body)
-        entry = self._by_id.get(asked.link)
+    async def _handle_rdma_request(self, session: PeerSession, body: bytes) -> bytes:
+        request = unpack(RdmaAsk, body)
+        entry = self._by_id.get(request.link)
         supervisor = (
             entry.supervisor if entry is not None and entry.peer == session.node_id else None
         )
@@ -437,17 +445,17 @@ class Links:
         try:
             channel = await self._rdma.open_channel(supervisor.link.max_chunk_bytes)
             try:
-                answer = pack(offer_of(channel))
-                await connect(channel, from_wire(RdmaOffer, asked.offer))
+                response = pack(build_offer(channel))
+                await connect(channel, from_wire(RdmaOffer, request.offer))
             except BaseException:
                 channel.close()
                 raise
-            supervisor.expect_rdma(asked.stream)
-            supervisor.link.add_rdma(channel, asked.stream)
+            supervisor.expect_rdma(request.stream)
+            supervisor.link.add_rdma(channel, request.stream)
         except NovaCronError as exc:
-            supervisor.lose_rdma(str(exc))
+            supervisor.fall_back_to_tcp(str(exc))
             raise
-        return answer
+        return response
 
     # Supervision -------------------------------------------------------------------------------
 
@@ -461,7 +469,7 @@ class Links:
             if self._by_peer.get(entry.peer) is entry:
                 del self._by_peer[entry.peer]
             self._by_id.pop(entry.agreement.link_id, None)
-            self._count()
+            self._update_link_gauge()
             entry.ended.set()
         LINKS_ENDED.inc(reason.code.rpartition(".")[2])
         logger.info("link with %s ended: %s", entry.peer, reason, extra={"peer": entry.peer})
@@ -478,18 +486,18 @@ class Links:
             try:
                 await self.session_with(peer)
             except NovaCronError:
-                await trio.sleep(RECONNECT_PAUSE)
+                await trio.sleep(RECONNECT_DELAY_SECONDS)
             reconnecting.discard(peer)
 
         while True:
-            await trio.sleep(CHECK_EVERY)
+            await trio.sleep(CHECK_INTERVAL_SECONDS)
             for peer, entry in self._by_peer.items():
                 session = self._network.session(peer)
                 if session is None and peer not in reconnecting:
                     reconnecting.add(peer)
                     nursery.start_soon(reconnect, peer)
-                elif session is not None and not self._current(entry, session):
-                    entry.supervisor.end(_started_again())
+                elif session is not None and not self._is_same_boot(entry, session):
+                    entry.supervisor.end(_peer_restarted_error())
 
     def expel(self, peer: str, error: NovaCronError) -> None:
         """End the link to a peer that is no longer authorized."""
@@ -499,29 +507,29 @@ class Links:
 
     async def _send_close(self, entry: LinkEntry, why: str) -> None:
         session = self._network.session(entry.peer)
-        if session is None or entry.supervisor.heard_close:
+        if session is None or entry.supervisor.closed_by_peer:
             return
         try:
             message = LinkClose(link=entry.agreement.link_id, why=why[:200])
-            await session.request("amst.close", pack(message), within=CLOSE_TIMEOUT)
+            await session.request("amst.close", pack(message), within=CLOSE_TIMEOUT_SECONDS)
         except NovaCronError:
             return  # the peer will detect the close
 
-    async def _answer_close(self, session: PeerSession, body: bytes) -> bytes:
+    async def _handle_close(self, session: PeerSession, body: bytes) -> bytes:
         message = unpack(LinkClose, body)
         entry = self._by_id.get(message.link)
         if entry is not None and entry.peer == session.node_id:
-            entry.supervisor.heard_close = True
+            entry.supervisor.closed_by_peer = True
             entry.supervisor.end(LinkLostError("the peer closed the link", why=message.why))
         return b""
 
-    def _count(self) -> None:
+    def _update_link_gauge(self) -> None:
         versions = [entry.agreement.version for entry in self._by_id.values()]
         for version in (negotiation.V1, negotiation.V3):
             LINKS.set(versions.count(version), str(version))
 
 
-def _no_link(peer: str, exc: NetworkError) -> DwcpError:
+def _link_request_error(peer: str, exc: NetworkError) -> DwcpError:
     """Map a failed link request to a DWCP error."""
     status = getattr(exc, "status", None)
     if status == 1:  # STATUS_UNKNOWN_METHOD
@@ -535,5 +543,5 @@ def _no_link(peer: str, exc: NetworkError) -> DwcpError:
     return PeerUnreachableError(f"cannot open a link to node {peer}", why=str(exc))
 
 
-def _started_again() -> LinkLostError:
+def _peer_restarted_error() -> LinkLostError:
     return LinkLostError("the link was lost", why="the peer restarted")

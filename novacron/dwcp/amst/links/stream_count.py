@@ -21,43 +21,43 @@ GROW_SIGMAS: Final = 2
 """Standard deviations needed to accept growth early; other early results need only one."""
 SHRINK_LOSS: Final = 0.05
 """Maximum total goodput loss from removing streams."""
-LINEAR: Final = 0.8
+LINEAR_GAIN_RATIO: Final = 0.8
 """A gain this close to linear means each stream is limited on its own (policer, window, loss), so
 the next step quadruples. Doubling cannot get from 8 to 256 streams in 5 s at 80 ms RTT."""
-FORGET_AFTER: Final = 30.0
+BACKOFF_SECONDS: Final = 30.0
 """How long a failed count is not retried; doubles with each failure, since trials cost goodput."""
-LONGEST_MEMORY: Final = 240.0
-QUEUE_MEMORY: Final = 2
+MAX_BACKOFF_SECONDS: Final = 240.0
+QUEUE_BACKOFF_FACTOR: Final = 2
 """Back-off multiplier for a count that failed with a queue on the path."""
-SHORT_MEMORY: Final = 10.0
+SHORT_BACKOFF_SECONDS: Final = 10.0
 """Back-off for a doubtful result: another bottleneck, or a gain that may be noise."""
 BOUND_SHARE: Final = 0.5
 """Fraction of stream time spent waiting on something that makes it the bottleneck."""
 QUEUE_RATIO: Final = 2.5
 """Ratio of smoothed to minimum RTT that indicates a significant queue."""
-STANDING_QUEUE: Final = 0.01
+STANDING_QUEUE_SECONDS: Final = 0.01
 """Queueing delay that a busy host does not explain."""
-THIN_BPS: Final = 1 << 19
+THIN_BYTES_PER_SECOND: Final = 1 << 19
 """A stream slower than this takes seconds per chunk."""
-SETTLE: Final = 1
+SETTLE_INTERVALS: Final = 1
 """Intervals ignored after a change, while connections open and ramp up."""
-SETTLE_LIMIT: Final = 8
+MAX_SETTLE_INTERVALS: Final = 8
 """Maximum wait for the stream count to reach the target."""
-MEASURE: Final = 2
+MIN_INTERVALS: Final = 2
 """Minimum length of a measurement; extended while goodput is rising or noisy."""
-MEASURE_LIMIT: Final = 12
-RISING: Final = 0.03
+MAX_INTERVALS: Final = 12
+RISING_RATIO: Final = 0.03
 """Goodput growth within a measurement that means streams are still ramping up."""
-FIRST_NOISE: Final = 0.1
+INITIAL_NOISE_RATIO: Final = 0.1
 """Initial relative standard deviation of an interval's goodput."""
 NOISE_WEIGHT: Final = 0.2
 """Weight of the newest interval in the noise estimate."""
-SHORTEST: Final = 0.01
-OTHER_PATH: Final = 1.5
+MIN_SAMPLE_SECONDS: Final = 0.01
+PATH_CHANGE_RATIO: Final = 1.5
 """A goodput change by this factor at a constant stream count means a new path: history is reset."""
-OTHER_NOISE: Final = 4
+PATH_CHANGE_SIGMAS: Final = 4
 """The change must also exceed this many standard deviations."""
-HISTORY: Final = 64
+MAX_HISTORY: Final = 64
 
 
 class Reason(enum.StrEnum):
@@ -86,7 +86,7 @@ class Sample(Record):
     """Fraction spent blocked by the receive window."""
     smoothed_rtt: float
     """The median over the streams, in seconds; 0 if unknown."""
-    least_rtt: float
+    min_rtt: float
     paced: bool = False
     """Pacing limited the link: the path is full or contested."""
 
@@ -107,24 +107,24 @@ class _Measurement:
     def __init__(self) -> None:
         self.intervals = 0
         """Includes the settling intervals."""
-        self.rates: deque[float] = deque(maxlen=MEASURE_LIMIT)
-        self.bounds: deque[str] = deque(maxlen=MEASURE_LIMIT)
+        self.rates: deque[float] = deque(maxlen=MAX_INTERVALS)
+        self.bounds: deque[str] = deque(maxlen=MAX_INTERVALS)
 
     @property
     def counted(self) -> int:
         """The number of intervals to average: the newest half, which discounts the ramp-up."""
-        return max(MEASURE, len(self.rates) // 2)
+        return max(MIN_INTERVALS, len(self.rates) // 2)
 
     def goodput(self) -> float:
         newest = list(self.rates)[-self.counted :]
         return sum(newest) / len(newest) if newest else 0.0
 
-    def rises(self, noise: float) -> bool:
+    def is_rising(self, noise: float) -> bool:
         half = len(self.rates) // 2
         rates = list(self.rates)
-        return half > 0 and sum(rates[-half:]) > sum(rates[:half]) * (1 + max(RISING, noise))
+        return half > 0 and sum(rates[-half:]) > sum(rates[:half]) * (1 + max(RISING_RATIO, noise))
 
-    def bound(self) -> str:
+    def bottleneck(self) -> str:
         """Return the predominant bottleneck, or "" if it was the network."""
         newest = list(self.bounds)[-self.counted :]
         bound = [what for what in newest if what]
@@ -149,14 +149,14 @@ class _Trial:
         """Intervals the baseline was measured in."""
 
 
-class Controller:
+class StreamCountController:
     """Chooses a link's stream count; call :meth:`observe` each interval."""
 
     def __init__(self, *, minimum: int, maximum: int, start: int) -> None:
         self.minimum = minimum
         self.maximum = maximum
         self.target = min(max(start, minimum), maximum)
-        self.history: deque[Decision] = deque(maxlen=HISTORY)
+        self.history: deque[Decision] = deque(maxlen=MAX_HISTORY)
         self.bound_by = ""
         """The last interval's bottleneck: ``source``, ``rate``, ``pace``, ``receiver`` or ""."""
         self._now = 0.0
@@ -165,36 +165,36 @@ class Controller:
         """Consecutive failures by stream count."""
         self._trial: _Trial | None = None
         self._measured = _Measurement()
-        self._noise = FIRST_NOISE
+        self._noise = INITIAL_NOISE_RATIO
         self._linear = False
         self._anchor = 0.0
         """Goodput before a series of reductions, so small losses cannot add up; 0 if none."""
-        self._resting = 0.0
+        self._converged_goodput = 0.0
         """Goodput when tuning converged; 0 while it has not."""
-        self._record(Reason.START, 0.0, f"initial stream count is {self.target}")
+        self._record_decision(Reason.START, 0.0, f"initial stream count is {self.target}")
 
     def observe(self, sample: Sample) -> int:
         self._now += sample.seconds
-        self.bound_by = _bound(sample)
+        self.bound_by = _find_bottleneck(sample)
         measured = self._measured
         measured.intervals += 1
-        if sample.streams == 0 or sample.seconds < SHORTEST:
+        if sample.streams == 0 or sample.seconds < MIN_SAMPLE_SECONDS:
             self._measured = _Measurement()  # settle again after losing all streams
-        elif measured.intervals > SETTLE and (
-            sample.streams == self.target or measured.intervals > SETTLE_LIMIT
+        elif measured.intervals > SETTLE_INTERVALS and (
+            sample.streams == self.target or measured.intervals > MAX_SETTLE_INTERVALS
         ):
-            self._measure(sample)
-            if len(measured.rates) >= MEASURE:
+            self._add_sample(sample)
+            if len(measured.rates) >= MIN_INTERVALS:
                 if self._trial is not None:
-                    self._judge(self._trial, sample)
+                    self._evaluate_trial(self._trial, sample)
                 else:
-                    self._plan(sample)
+                    self._plan_trial(sample)
         return self.target
 
-    def _measure(self, sample: Sample) -> None:
+    def _add_sample(self, sample: Sample) -> None:
         measured = self._measured
         rate = sample.moved_bytes / sample.seconds
-        if measured.rates and not measured.rises(self._noise):
+        if measured.rates and not measured.is_rising(self._noise):
             last = measured.rates[-1]
             if rate + last > 0:
                 # Half the squared difference of two samples estimates their variance.
@@ -207,43 +207,43 @@ class Controller:
 
     # Trials ------------------------------------------------------------------------------------
 
-    def _plan(self, sample: Sample) -> None:
+    def _plan_trial(self, sample: Sample) -> None:
         measured = self._measured
         goodput = measured.goodput()
-        if measured.bound() or goodput <= 0:
+        if measured.bottleneck() or goodput <= 0:
             return
-        if measured.rises(self._noise) and len(measured.rates) < MEASURE_LIMIT:
+        if measured.is_rising(self._noise) and len(measured.rates) < MAX_INTERVALS:
             return
-        other = max(OTHER_PATH, 1 + OTHER_NOISE * self._noise)
-        if self._resting and not 1 / other < goodput / self._resting < other:
+        other = max(PATH_CHANGE_RATIO, 1 + PATH_CHANGE_SIGMAS * self._noise)
+        if self._converged_goodput and not 1 / other < goodput / self._converged_goodput < other:
             self._failed.clear()
             self._failures.clear()
-            self._anchor = self._resting = 0.0
-        more = self.target if _crowded(sample, goodput) else self._more(goodput)
+            self._anchor = self._converged_goodput = 0.0
+        more = self.target if _is_congested(sample, goodput) else self._next_larger_count(goodput)
         fewer = max(self.target // 2, self.minimum)
         if more > self.target:
-            self._begin(Reason.GROW, more, goodput, goodput)
-        elif fewer < self.target and not self._fails(fewer, self.target - 1):
+            self._start_trial(Reason.GROW, more, goodput, goodput)
+        elif fewer < self.target and not self._failed_recently(fewer, self.target - 1):
             if goodput < self._anchor * (1 - SHRINK_LOSS):
                 self._anchor = 0.0  # the drop has another cause: this count passed its trial
             self._anchor = self._anchor or goodput
-            self._begin(Reason.SHRINK, fewer, self._anchor, goodput)
-        elif not self._resting:
-            self._resting = goodput
+            self._start_trial(Reason.SHRINK, fewer, self._anchor, goodput)
+        elif not self._converged_goodput:
+            self._converged_goodput = goodput
 
-    def _more(self, goodput: float) -> int:
+    def _next_larger_count(self, goodput: float) -> int:
         """Return the next larger stream count to try, or the current one if none is promising."""
         promising = goodput * (1 + GROW_GAIN + self._noise)
         for factor in (4, 2) if self._linear else (2,):
             more = min(self.target * factor, self.maximum)
-            if not self._fails(self.target + 1, more, promising):
+            if not self._failed_recently(self.target + 1, more, promising):
                 return more
         return self.target
 
-    def _begin(self, kind: Reason, target: int, baseline: float, goodput: float) -> None:
-        self._resting = 0.0
+    def _start_trial(self, kind: Reason, target: int, baseline: float, goodput: float) -> None:
+        self._converged_goodput = 0.0
         self._trial = _Trial(kind, self.target, baseline, self._measured.counted)
-        self._change(
+        self._set_target(
             target,
             kind,
             goodput,
@@ -254,91 +254,91 @@ class Controller:
 
     # Evaluation --------------------------------------------------------------------------------
 
-    def _judge(self, trial: _Trial, sample: Sample) -> None:
-        verdict = self._verdict(trial)
+    def _evaluate_trial(self, trial: _Trial, sample: Sample) -> None:
+        verdict = self._trial_outcome(trial)
         if verdict is None:
             return
         goodput = self._measured.goodput()
         ratio = goodput / trial.baseline
         tried = self.target
         why = f"{tried} streams reached {ratio:.2f} times the goodput of {trial.before}"
-        bound = self._measured.bound()
+        bound = self._measured.bottleneck()
         if bound:
             why += f"; limited by the {bound}"
         self._trial = None
         if trial.kind is Reason.GROW:
-            self._linear = verdict and ratio - 1 >= LINEAR * (tried / trial.before - 1)
+            self._linear = verdict and ratio - 1 >= LINEAR_GAIN_RATIO * (tried / trial.before - 1)
         if verdict:
             if trial.kind is Reason.GROW:
                 self._anchor = 0.0
             self._failures.pop(tried, None)
             # The previous count is worse, so do not retry it for a while.
             sure = self._linear or trial.kind is Reason.SHRINK
-            memory = FORGET_AFTER if sure else SHORT_MEMORY
-            self._failed[trial.before] = _Failure(self._now + memory, trial.baseline)
+            backoff = BACKOFF_SECONDS if sure else SHORT_BACKOFF_SECONDS
+            self._failed[trial.before] = _Failure(self._now + backoff, trial.baseline)
             kept = Reason.GROW_KEPT if trial.kind is Reason.GROW else Reason.SHRINK_KEPT
-            self._record(kept, goodput, why)
+            self._record_decision(kept, goodput, why)
             # This measurement is the baseline of the next trial.
-            self._plan(sample)
+            self._plan_trial(sample)
             return
-        self._fail(tried, bound, sample)
+        self._record_failure(tried, bound, sample)
         back = Reason.GROW_TAKEN_BACK if trial.kind is Reason.GROW else Reason.SHRINK_TAKEN_BACK
-        self._change(trial.before, back, goodput, why)
+        self._set_target(trial.before, back, goodput, why)
 
-    def _verdict(self, trial: _Trial) -> bool | None:
+    def _trial_outcome(self, trial: _Trial) -> bool | None:
         """Return whether to keep the trial's stream count, or None if it is too early to tell."""
         measured = self._measured
         ratio = measured.goodput() / trial.baseline
         grows = trial.kind is Reason.GROW
         threshold = 1 + GROW_GAIN if grows else 1 - SHRINK_LOSS
-        if measured.bound():
+        if measured.bottleneck():
             # Streams are waiting, so there are enough: accept fewer, and more only if they helped.
             return not grows or ratio >= threshold
         margin = self._noise * sqrt(1 / measured.counted + 1 / trial.counted)
         if ratio - margin * (GROW_SIGMAS if grows else 1) >= threshold:
             return True
-        if len(measured.rates) >= MEASURE_LIMIT:
+        if len(measured.rates) >= MAX_INTERVALS:
             return ratio >= threshold
         # Fail only after an extra interval: the streams may still be ramping up.
-        settled = len(measured.rates) > MEASURE and not measured.rises(self._noise)
+        settled = len(measured.rates) > MIN_INTERVALS and not measured.is_rising(self._noise)
         return False if settled and ratio + margin < threshold else None
 
-    def _fail(self, number: int, bound: str, sample: Sample) -> None:
-        memory = SHORT_MEMORY
+    def _record_failure(self, number: int, bound: str, sample: Sample) -> None:
+        backoff = SHORT_BACKOFF_SECONDS
         if not bound:
             times = self._failures.get(number, 0)
             self._failures[number] = min(times + 1, 8)
-            queue = sample.least_rtt > 0 and sample.smoothed_rtt > QUEUE_RATIO * sample.least_rtt
-            memory = FORGET_AFTER * 2**times * (QUEUE_MEMORY if queue else 1)
-            memory = min(memory, LONGEST_MEMORY)
-        self._failed[number] = _Failure(self._now + memory, self._measured.goodput())
+            queue = sample.min_rtt > 0 and sample.smoothed_rtt > QUEUE_RATIO * sample.min_rtt
+            backoff = BACKOFF_SECONDS * 2**times * (QUEUE_BACKOFF_FACTOR if queue else 1)
+            backoff = min(backoff, MAX_BACKOFF_SECONDS)
+        self._failed[number] = _Failure(self._now + backoff, self._measured.goodput())
 
-    def _fails(self, first: int, last: int, promising: float = float("inf")) -> bool:
+    def _failed_recently(self, first: int, last: int, promising: float = float("inf")) -> bool:
         """Return whether a stream count in this range recently failed with goodput < *promising*."""
         return any(
             first <= number <= last and failure.until > self._now and failure.goodput < promising
             for number, failure in self._failed.items()
         )
 
-    def _change(self, target: int, reason: Reason, goodput: float, why: str) -> None:
+    def _set_target(self, target: int, reason: Reason, goodput: float, why: str) -> None:
         self.target = target
         self._measured = _Measurement()
-        self._record(reason, goodput, why)
+        self._record_decision(reason, goodput, why)
 
-    def _record(self, reason: Reason, goodput: float, why: str) -> None:
+    def _record_decision(self, reason: Reason, goodput: float, why: str) -> None:
         self.history.append(Decision(self._now, self.target, reason, goodput, why))
 
 
-def _crowded(sample: Sample, goodput: float) -> bool:
+def _is_congested(sample: Sample, goodput: float) -> bool:
     """Return whether slow streams sit in a standing queue, so that adding more would harm.
 
     On such a path trials succeed by chance, and each stream puts a chunk ahead of urgent data.
     """
-    queue = max(QUEUE_RATIO * sample.least_rtt, sample.least_rtt + STANDING_QUEUE)
-    return sample.smoothed_rtt > queue and goodput < THIN_BPS * sample.streams
+    queue = max(QUEUE_RATIO * sample.min_rtt, sample.min_rtt + STANDING_QUEUE_SECONDS)
+    return sample.smoothed_rtt > queue and goodput < THIN_BYTES_PER_SECOND * sample.streams
 
 
-def _bound(sample: Sample) -> str:
+def _find_bottleneck(sample: Sample) -> str:
     if sample.paced:
         return "pace"
     if sample.limited_share > BOUND_SHARE:

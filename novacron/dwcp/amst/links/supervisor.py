@@ -12,7 +12,7 @@ import trio
 from novacron.address import join_address
 from novacron.config.schema import AcpSettings, AmstSettings
 from novacron.dwcp.acp.algorithms import DCTCP, SAME_HOST, PathClass
-from novacron.dwcp.acp.pacer import UNKNOWN_RTT, Pacer
+from novacron.dwcp.acp.pacer import UNKNOWN_RTT_US, Pacer
 from novacron.dwcp.amst.links.congestion import Choice, Congestion
 from novacron.dwcp.amst.links.metrics import (
     BAD_FRAMES,
@@ -24,26 +24,26 @@ from novacron.dwcp.amst.links.metrics import (
     WIRE_BYTES,
 )
 from novacron.dwcp.amst.links.native import NativeLink
-from novacron.dwcp.amst.links.stream_count import Controller, Sample
+from novacron.dwcp.amst.links.stream_count import Sample, StreamCountController
 from novacron.dwcp.errors import LinkLostError
 from novacron.dwcp.link import Link, LinkCounters, StreamStatistics
-from novacron.environment.path import NEAR_US
+from novacron.environment.path import NEAR_RTT_US
 from novacron.errors import DwcpError, NovaCronError
 
 logger = logging.getLogger("novacron.dwcp")
 
-IDLE_AFTER: Final = 60.0
-DIAL_TIMEOUT: Final = 10.0
-DIALS_AT_ONCE: Final = 32
-FIRST_BACKOFF: Final = 0.2
-LAST_BACKOFF: Final = 5.0
-STABLE: Final = 5.0
+IDLE_TIMEOUT_SECONDS: Final = 60.0
+DIAL_TIMEOUT_SECONDS: Final = 10.0
+MAX_CONCURRENT_DIALS: Final = 32
+MIN_BACKOFF_SECONDS: Final = 0.2
+MAX_BACKOFF_SECONDS: Final = 5.0
+STABLE_SECONDS: Final = 5.0
 """A connection that lasts this long resets the dial back-off."""
-SHORTEST_INTERVAL: Final = 0.25
+MIN_INTERVAL_SECONDS: Final = 0.25
 INTERVAL_ROUND_TRIPS: Final = 4
-MOST_CHOICES: Final = 512
+MAX_CHOICES: Final = 512
 """Twice a link's maximum streams, because refused handshakes are never reported."""
-WIDE: Final = 2
+WAN_RTT_FACTOR: Final = 2
 """An RTT this many times the datacenter threshold is clearly a wide-area path."""
 FALLBACK: Final = "cubic"
 """Replaces DCTCP on an open connection."""
@@ -54,7 +54,7 @@ NOT_SET_UP: Final = "the initiator has not set up RDMA"
 class Supervisor(Protocol):
     """Keeps one link alive. The registry runs it once, then closes it."""
 
-    heard_close: bool
+    closed_by_peer: bool
     """The peer reported that it closed the link."""
 
     @property
@@ -63,7 +63,7 @@ class Supervisor(Protocol):
         ...
 
     @property
-    def over(self) -> bool:
+    def has_ended(self) -> bool:
         """Whether the link has ended."""
         ...
 
@@ -95,20 +95,20 @@ class Connector:
 
     async def connect(self, seconds: float) -> tuple[socket.socket, Choice]:
         """Connect within *seconds*, split among the addresses; raise the last OSError on failure."""
-        give_up = trio.current_time() + seconds
+        deadline = trio.current_time() + seconds
         failure = OSError("connection timed out")
         with trio.move_on_after(seconds):
             found = await trio.socket.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
-            places = list(dict.fromkeys((place[0], place[4]) for place in found))
-            places.sort(key=lambda place: place != self._reached)
-            for left, place in zip(range(len(places), 0, -1), places, strict=True):
-                with trio.move_on_after((give_up - trio.current_time()) / left):
+            addresses = list(dict.fromkeys((address[0], address[4]) for address in found))
+            addresses.sort(key=lambda address: address != self._reached)
+            for left, address in zip(range(len(addresses), 0, -1), addresses, strict=True):
+                with trio.move_on_after((deadline - trio.current_time()) / left):
                     try:
-                        connected = await self._connect_to(*place)
+                        connected = await self._connect_to(*address)
                     except OSError as exc:
                         failure = exc
                     else:
-                        self._reached = place
+                        self._reached = address
                         return connected
         raise failure
 
@@ -150,7 +150,7 @@ class NativeSupervisor:
           dial_rdma: Given if RDMA was negotiated; otherwise *rdma_why* has the reason.
         """
         self.link = link
-        self.heard_close = False
+        self.closed_by_peer = False
         self._host = host
         self._address = join_address(host, port)
         self._connector = Connector(host, port, congestion, link.peer)
@@ -161,7 +161,7 @@ class NativeSupervisor:
         self._choices: dict[int, Choice] = {}
         """The congestion control of each TCP stream, by id."""
         settled = acp or AcpSettings(queue="off")
-        off = "the peer is on the same host" if self._path().name == SAME_HOST else ""
+        off = "the peer is on the same host" if self._classify_path().name == SAME_HOST else ""
         self._pacer = Pacer(link, settled, off=off)
         self._dial_rdma = dial_rdma
         self._rdma_stream: int | None = None
@@ -169,7 +169,7 @@ class NativeSupervisor:
             rdma_why = SETTING_UP if initiator else NOT_SET_UP
         self.rdma_why = rdma_why
         """Why RDMA is not in use; empty while it is."""
-        self._controller = Controller(
+        self._controller = StreamCountController(
             minimum=min(settings.streams_min, max_streams),
             maximum=min(settings.streams_max, max_streams),
             start=start,
@@ -177,10 +177,10 @@ class NativeSupervisor:
         self._open: dict[int, float] = {}
         """The time each open stream came up, by id."""
         self._connecting = 0
-        self._greeting: set[int] = set()
+        self._handshaking: set[int] = set()
         self._retiring: set[int] = set()
         self._next_id = 1
-        self._backoff = FIRST_BACKOFF
+        self._backoff = MIN_BACKOFF_SECONDS
         self._dial_at = 0.0
         self._last_failure = ""
         self._wake = trio.Event()
@@ -189,8 +189,8 @@ class NativeSupervisor:
         self._shown = link.transport, 0
 
     @property
-    def over(self) -> bool:
-        return self.link.over
+    def has_ended(self) -> bool:
+        return self.link.has_ended
 
     async def ready(self) -> NativeLink:
         return self.link  # sends are queued until the first connection is up
@@ -199,19 +199,19 @@ class NativeSupervisor:
         self.link.end(reason)
 
     async def aclose(self) -> None:
-        self._count()
+        self._update_metrics()
         await self.link.aclose()
         self._open.clear()
-        self._show_streams()
+        self._update_stream_gauge()
 
     async def run(self) -> DwcpError:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_streams)
-            nursery.start_soon(self._watch_life)
-            nursery.start_soon(self._control)
-            nursery.start_soon(self._pace)
+            nursery.start_soon(self._enforce_timeouts)
+            nursery.start_soon(self._tune_stream_count)
+            nursery.start_soon(self._run_pacer)
             if self._initiator:
-                nursery.start_soon(self._dial_missing)
+                nursery.start_soon(self._reconcile_streams)
                 if self._dial_rdma is not None:
                     nursery.start_soon(self._try_rdma, self._dial_rdma)
             reason = await self.link.wait_ended()
@@ -241,14 +241,14 @@ class NativeSupervisor:
                 "got": "off" if self.rdma_why else "on",
                 "why": self.rdma_why,
             },
-            "path": self._path()._asdict(),
-            "congestion": {"other_end": self._peer_congestion, **self._summary()},
+            "path": self._classify_path()._asdict(),
+            "congestion": {"other_end": self._peer_congestion, **self._congestion_summary()},
             "queue": self._pacer.statistics(),
             "counters": self.link.counters()._asdict(),
-            "streams": [self._described(stream) for stream in self.link.streams()],
+            "streams": [self._describe_stream(stream) for stream in self.link.streams()],
         }
 
-    def _described(self, stream: StreamStatistics) -> dict[str, Any]:
+    def _describe_stream(self, stream: StreamStatistics) -> dict[str, Any]:
         """Return a stream's statistics, with the congestion control that was requested for it."""
         choice = self._choices.get(stream.id)
         return {
@@ -257,9 +257,9 @@ class NativeSupervisor:
             "congestion_why": choice.why if choice is not None else "",
         }
 
-    def _summary(self) -> dict[str, str]:
+    def _congestion_summary(self) -> dict[str, str]:
         """Summarise the link's congestion control, using the newest stream's choice."""
-        wanted, why = self._path().congestion, ""
+        wanted, why = self._classify_path().congestion, ""
         if self._choices:
             choice = self._choices[max(self._choices)]
             wanted, why = choice.wanted, choice.why
@@ -268,31 +268,31 @@ class NativeSupervisor:
 
     # Path classification -----------------------------------------------------------------------
 
-    def _path(self) -> PathClass:
+    def _classify_path(self) -> PathClass:
         return self._congestion.classify(self.link.peer, self._host)
 
     def accept(self, fd: int, host: str, stream_id: int) -> None:
         """Set the congestion control of an accepted connection before it joins the link."""
         choice = self._congestion.accept(fd, host, self.link.peer, self._peer_congestion)
         self._choices[stream_id] = choice
-        while len(self._choices) > MOST_CHOICES:
+        while len(self._choices) > MAX_CHOICES:
             del self._choices[min(self._choices)]
 
-    async def _pace(self) -> None:
+    async def _run_pacer(self) -> None:
         while True:
-            pause = self._pacer.observe()
+            pause = self._pacer.poll()
             await trio.sleep(pause)
 
     def _leave_dctcp(self, streams: list[StreamStatistics]) -> None:
         """Switch streams away from DCTCP if their route has changed to a wide-area path."""
         for stream in streams:
             choice = self._choices.get(stream.id)
-            far = WIDE * NEAR_US <= stream.min_rtt_us < UNKNOWN_RTT
+            far = WAN_RTT_FACTOR * NEAR_RTT_US <= stream.min_rtt_us < UNKNOWN_RTT_US
             if choice is None or stream.congestion != DCTCP or choice.why or not far:
                 continue
             why = f"dctcp is not used on a wide-area path: the RTT is {stream.min_rtt_us / 1000:.3g} ms"
             self._choices[stream.id] = choice._replace(got=FALLBACK, why=why)
-            self.link.use_congestion(stream.id, FALLBACK)
+            self.link.set_congestion(stream.id, FALLBACK)
 
     # Connections -------------------------------------------------------------------------------
 
@@ -304,18 +304,18 @@ class NativeSupervisor:
         try:
             await dial(stream_id)
         except NovaCronError as exc:
-            self.lose_rdma(str(exc))
+            self.fall_back_to_tcp(str(exc))
 
     def expect_rdma(self, stream_id: int) -> None:
         """Record which of the initiator's streams uses RDMA."""
         self._rdma_stream = stream_id
 
-    def lose_rdma(self, why: str) -> None:
+    def fall_back_to_tcp(self, why: str) -> None:
         """Fall back from RDMA to TCP for the rest of the link's life."""
         self._rdma_stream = None
         self.rdma_why = why
         self.link.transport = "tcp"
-        if self.link.over:
+        if self.link.has_ended:
             return
         logger.warning(
             "cannot use RDMA with %s, falling back to TCP: %s",
@@ -326,7 +326,7 @@ class NativeSupervisor:
 
     async def _watch_streams(self) -> None:
         async for event in self.link.stream_events:
-            self._greeting.discard(event.stream_id)
+            self._handshaking.discard(event.stream_id)
             rdma = event.stream_id == self._rdma_stream
             if event.kind == "up":
                 if rdma:
@@ -339,21 +339,21 @@ class NativeSupervisor:
                 if event.kind == "lost":
                     STREAMS_LOST.inc()
                 if rdma:  # fall back to TCP without a back-off
-                    self.lose_rdma(event.reason or "the peer closed the RDMA channel")
+                    self.fall_back_to_tcp(event.reason or "the peer closed the RDMA channel")
                 elif event.kind == "lost":
-                    if since is not None and trio.current_time() - since >= STABLE:
-                        self._backoff = FIRST_BACKOFF
-                    self._fail(event.reason)
+                    if since is not None and trio.current_time() - since >= STABLE_SECONDS:
+                        self._backoff = MIN_BACKOFF_SECONDS
+                    self._back_off(event.reason)
                     logger.info(
                         "lost a data connection to %s: %s",
                         self.link.peer,
                         event.reason,
                         extra={"peer": self.link.peer, "stream": event.stream_id},
                     )
-            self._show_streams()
+            self._update_stream_gauge()
             self._wake.set()
 
-    def _show_streams(self) -> None:
+    def _update_stream_gauge(self) -> None:
         transport, count = self._shown
         if count:
             STREAMS.add(-count, transport)
@@ -361,31 +361,33 @@ class NativeSupervisor:
         if count:
             STREAMS.add(count, transport)
 
-    def _fail(self, why: str) -> None:
+    def _back_off(self, why: str) -> None:
         """Record a connection failure and back off; simultaneous failures count once."""
         self._last_failure = why
         now = trio.current_time()
         if now >= self._dial_at:
             self._dial_at = now + self._backoff
-            self._backoff = min(self._backoff * 2, LAST_BACKOFF)
+            self._backoff = min(self._backoff * 2, MAX_BACKOFF_SECONDS)
 
-    async def _dial_missing(self) -> None:
+    async def _reconcile_streams(self) -> None:
         async with trio.open_nursery() as nursery:
             while True:
                 self._wake = trio.Event()
                 staying = len(self._open.keys() - self._retiring)
-                missing = self._wanted() - staying - len(self._greeting) - self._connecting
+                missing = (
+                    self._target_streams() - staying - len(self._handshaking) - self._connecting
+                )
                 if missing > 0 and trio.current_time() < self._dial_at:
                     await trio.sleep_until(self._dial_at)
                     continue
-                for _ in range(min(missing, DIALS_AT_ONCE - self._connecting)):
+                for _ in range(min(missing, MAX_CONCURRENT_DIALS - self._connecting)):
                     self._connecting += 1
                     nursery.start_soon(self._dial)
                 if missing < 0:
-                    self._retire(-missing)
+                    self._retire_streams(-missing)
                 await self._wake.wait()
 
-    def _wanted(self) -> int:
+    def _target_streams(self) -> int:
         """Return the target stream count; an RDMA link needs only one."""
         return 1 if self.link.transport == "rdma" else self._controller.target
 
@@ -393,12 +395,12 @@ class NativeSupervisor:
         """Dial one connection and add it to the link; back off on failure."""
         failure = ""
         try:
-            connection, choice = await self._connector.connect(DIAL_TIMEOUT)
+            connection, choice = await self._connector.connect(DIAL_TIMEOUT_SECONDS)
             stream_id = self._next_id
             self._next_id += 1
             self._choices[stream_id] = choice
             self.link.add_dialled(connection, stream_id)
-            self._greeting.add(stream_id)
+            self._handshaking.add(stream_id)
         except OSError as exc:
             failure = exc.strerror or str(exc)
         except LinkLostError as exc:
@@ -406,30 +408,30 @@ class NativeSupervisor:
         finally:
             self._connecting -= 1
         if failure:
-            self._fail(failure)
+            self._back_off(failure)
         self._wake.set()
 
-    def _retire(self, count: int) -> None:
+    def _retire_streams(self, count: int) -> None:
         """Retire the *count* streams that have carried the least data."""
         spared = self._retiring | {self._rdma_stream}
         here = [s for s in self.link.streams() if s.id in self._open.keys() - spared]
         here.sort(key=lambda stream: stream.sent_bytes + stream.received_bytes)
         for stream in here[:count]:
             self._retiring.add(stream.id)
-            self.link.retire(stream.id)
+            self.link.retire_stream(stream.id)
 
     # Monitoring --------------------------------------------------------------------------------
 
-    async def _watch_life(self) -> None:
-        alone_since = idle_since = trio.current_time()
+    async def _enforce_timeouts(self) -> None:
+        connected_at = idle_since = trio.current_time()
         while True:
             await trio.sleep(0.5)
             now = trio.current_time()
             if self._open:
-                alone_since = now
+                connected_at = now
             if self.link.busy:
                 idle_since = now
-            if now - alone_since >= self._settings.link_timeout:
+            if now - connected_at >= self._settings.link_timeout:
                 self.end(
                     LinkLostError(
                         f"lost the link to node {self.link.peer}",
@@ -438,17 +440,17 @@ class NativeSupervisor:
                         key="dwcp.amst.link_timeout",
                     )
                 )
-            elif self._initiator and now - idle_since >= IDLE_AFTER:
+            elif self._initiator and now - idle_since >= IDLE_TIMEOUT_SECONDS:
                 self.end(LinkLostError("the link was closed", why="idle timeout"))
 
-    async def _control(self) -> None:
+    async def _tune_stream_count(self) -> None:
         before = self.link.counters()
         at = trio.current_time()
         while True:
             streams = self.link.streams()
             round_trips = [s.rtt_us for s in streams if s.rtt_us]
             pause = max(
-                SHORTEST_INTERVAL,
+                MIN_INTERVAL_SECONDS,
                 INTERVAL_ROUND_TRIPS * (median(round_trips)) / 1e6,
             )
             await trio.sleep(pause)
@@ -456,14 +458,14 @@ class NativeSupervisor:
             after, now = self.link.counters(), trio.current_time()
             if self._initiator and self._open and self.link.transport == "tcp":
                 target = self._controller.observe(
-                    self._sample(before, after, now - at, self.link.streams())
+                    self._build_sample(before, after, now - at, self.link.streams())
                 )
                 if target != len(self._open):
                     self._wake.set()
-            self._count()
+            self._update_metrics()
             before, at = after, now
 
-    def _sample(
+    def _build_sample(
         self,
         before: LinkCounters,
         after: LinkCounters,
@@ -485,11 +487,11 @@ class NativeSupervisor:
             limited_share=known * (after.limited_ns - before.limited_ns) / stream_ns,
             window_share=known * (after.window_ns - before.window_ns) / stream_ns,
             smoothed_rtt=median([s.rtt_us for s in measured]) / 1e6,
-            least_rtt=min(s.min_rtt_us for s in measured) / 1e6 if measured else 0.0,
+            min_rtt=min(s.min_rtt_us for s in measured) / 1e6 if measured else 0.0,
             paced=sent >= received and self._pacer.binding,
         )
 
-    def _count(self) -> None:
+    def _update_metrics(self) -> None:
         """Add the traffic since the last call to the node's metrics."""
         now, before = self.link.counters(), self._counted
         if now.sent_bytes < before.sent_bytes:

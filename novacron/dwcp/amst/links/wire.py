@@ -46,7 +46,7 @@ EPOCH_FRAMES: Final = 1 << 16
 EPOCH_BYTES: Final = 64 << 30
 """Each direction of a stream is rekeyed after this many frames or bytes."""
 
-END_OF_FILES: Final = 2**63 - 1
+MAX_FILE_BYTES: Final = 2**63 - 1
 """File offsets are signed 64-bit integers."""
 
 _HEADER = Struct("!IBBBBIIQIIQIII8s")
@@ -163,7 +163,7 @@ class Ack(Record):
 
 def write_header(frame: Frame, seed: int, max_chunk: int = MAX_CHUNK_BYTES) -> bytes:
     """Encode a 64-byte header with the link's checksum *seed*, or raise FrameMisuseError."""
-    if fault := _fault(frame, max_chunk):
+    if fault := _validate_frame(frame, max_chunk):
         raise FrameMisuseError("cannot send a frame", why=fault)
     try:
         fields = _HEADER.pack(MAGIC, VERSION, *frame, _NO_RESERVED_8)
@@ -184,31 +184,31 @@ def read_header(data: Data, seed: int | None, max_chunk: int = MAX_CHUNK_BYTES) 
     """
     header = bytes(data)
     if len(header) != HEADER_BYTES:
-        raise _refused(f"a header of {len(header)} bytes")
+        raise _frame_error(f"a header of {len(header)} bytes")
     magic, version, *fields, reserved = _HEADER.unpack_from(header)
     # Check magic and version first: another version may put the checksum elsewhere.
     if magic != MAGIC:
-        raise _refused(f"not a frame: it begins with {magic:08x}")
+        raise _frame_error(f"not a frame: it begins with {magic:08x}")
     if version != VERSION:
-        raise _refused(f"a frame of version {version}, not {VERSION}")
+        raise _frame_error(f"a frame of version {version}, not {VERSION}")
     if seed is not None:
         (check,) = _U32.unpack_from(header, _HEADER.size)
         if check != crc32(memoryview(header)[: _HEADER.size], seed):
-            raise _refused("a header whose checksum does not hold, or of another link")
+            raise _frame_error("a header whose checksum does not hold, or of another link")
     if reserved != _NO_RESERVED_8:
-        raise _refused("a header whose reserved bytes are in use")
+        raise _frame_error("a header whose reserved bytes are in use")
     frame = Frame(*fields)
-    if fault := _fault(frame, max_chunk):
+    if fault := _validate_frame(frame, max_chunk):
         sizes = f"{frame.raw_size} and {frame.wire_size}"
-        raise _refused(f"{fault} (type {frame.type}, sizes {sizes}, offset {frame.offset})")
+        raise _frame_error(f"{fault} (type {frame.type}, sizes {sizes}, offset {frame.offset})")
     return frame
 
 
-def _refused(why: str) -> FrameError:
+def _frame_error(why: str) -> FrameError:
     return FrameError("the peer sent an invalid frame", why=why)
 
 
-def _fault(frame: Frame, max_chunk: int) -> str:
+def _validate_frame(frame: Frame, max_chunk: int) -> str:
     """Return why a frame header is invalid, or "" if it is valid."""
     data = frame.type == FrameType.DATA
     if frame.flags & ~DELTA or (frame.flags and not data):
@@ -219,21 +219,21 @@ def _fault(frame: Frame, max_chunk: int) -> str:
         return "a base without a delta, or a delta without a base"
     match frame.type:
         case FrameType.HELLO | FrameType.HELLO_ACK:
-            return _fault_of_hello(frame)
+            return _validate_hello(frame)
         case FrameType.DATA | FrameType.SEGMENT:
-            return _fault_of_content(frame, max_chunk)
+            return _validate_content(frame, max_chunk)
         case FrameType.ZERO:
-            return _fault_of_mark(frame, ZERO_PAYLOAD_BYTES)
+            return _validate_marker(frame, ZERO_PAYLOAD_BYTES)
         case FrameType.END:
-            return _fault_of_mark(frame, 0)
+            return _validate_marker(frame, 0)
         case FrameType.ACK:
-            return _fault_of_control(frame, range(ACK_BYTES, MAX_ACKS * ACK_BYTES + 1, ACK_BYTES))
+            return _validate_control(frame, range(ACK_BYTES, MAX_ACKS * ACK_BYTES + 1, ACK_BYTES))
         case FrameType.BYE:
-            return _fault_of_control(frame, range(1))
+            return _validate_control(frame, range(1))
     return "an unknown type"
 
 
-def _fault_of_hello(frame: Frame) -> str:
+def _validate_hello(frame: Frame) -> str:
     if frame.wire_size != HELLO_PAYLOAD_BYTES or frame.raw_size:
         return "a hello of another size"
     if frame.epoch or frame.sequence:
@@ -243,35 +243,35 @@ def _fault_of_hello(frame: Frame) -> str:
     return ""
 
 
-def _fault_of_content(frame: Frame, max_chunk: int) -> str:
+def _validate_content(frame: Frame, max_chunk: int) -> str:
     if not 0 < frame.raw_size <= min(max_chunk, MAX_CHUNK_BYTES):
         return "content of no bytes, or of more than was agreed"
-    most = frame.raw_size + CHECKSUM_BYTES
+    max_size = frame.raw_size + CHECKSUM_BYTES
     if not frame.codec and not frame.flags & DELTA:
-        if frame.wire_size != most:
+        if frame.wire_size != max_size:
             return "a payload that is not the content and its checksum"
     elif frame.wire_size <= CHECKSUM_BYTES + (DELTA_BYTES if frame.flags & DELTA else 0):
         return "coded content of no bytes"
-    elif frame.wire_size > most:
+    elif frame.wire_size > max_size:
         return "coded content that is larger than the content"
     if not frame.object:
         return "content of no object"
-    if frame.offset > END_OF_FILES - frame.raw_size:
+    if frame.offset > MAX_FILE_BYTES - frame.raw_size:
         return "content beyond the end of any file"
     return ""
 
 
-def _fault_of_mark(frame: Frame, wire_size: int) -> str:
+def _validate_marker(frame: Frame, wire_size: int) -> str:
     if frame.wire_size != wire_size or frame.raw_size:
         return "a payload of another size than its type has"
     if not frame.object:
         return "a mark in no object"
-    if frame.offset > END_OF_FILES:
+    if frame.offset > MAX_FILE_BYTES:
         return "a mark beyond the end of any file"
     return ""
 
 
-def _fault_of_control(frame: Frame, wire_sizes: range) -> str:
+def _validate_control(frame: Frame, wire_sizes: range) -> str:
     if frame.wire_size not in wire_sizes or frame.raw_size:
         return "a payload of another size than its type has"
     if frame.object or frame.generation or frame.offset:
@@ -296,7 +296,7 @@ def check_content(payload: Data) -> memoryview:
     """
     view = memoryview(payload).cast("B")
     if len(view) <= CHECKSUM_BYTES:
-        raise _refused(f"a payload of {len(view)} bytes cannot hold content")
+        raise _frame_error(f"a payload of {len(view)} bytes cannot hold content")
     content = view[:-CHECKSUM_BYTES]
     (expected,) = _U32.unpack_from(view, len(content))
     found = crc32(content)
@@ -310,7 +310,7 @@ def check_content(payload: Data) -> memoryview:
 
 def write_zero_run(size: int) -> bytes:
     """Encode a ZERO frame's payload; raise FrameMisuseError if *size* is out of range."""
-    if not 0 < size <= END_OF_FILES:
+    if not 0 < size <= MAX_FILE_BYTES:
         raise FrameMisuseError("cannot send a zero run", why=f"invalid size of {size} bytes")
     return _U64.pack(size)
 
@@ -319,10 +319,10 @@ def read_zero_run(frame: Frame, payload: Data) -> int:
     """Decode the length of a ZERO frame's run; raise FrameError if it is out of range."""
     data = bytes(payload)
     if len(data) != ZERO_PAYLOAD_BYTES:
-        raise _refused(f"a zero run of {len(data)} bytes of payload")
+        raise _frame_error(f"a zero run of {len(data)} bytes of payload")
     (size,) = _U64.unpack(data)
-    if not 0 < size <= END_OF_FILES - frame.offset:
-        raise _refused(f"a zero run of {size} bytes at {frame.offset}")
+    if not 0 < size <= MAX_FILE_BYTES - frame.offset:
+        raise _frame_error(f"a zero run of {size} bytes at {frame.offset}")
     return int(size)
 
 
@@ -332,7 +332,7 @@ def write_acks(acks: Sequence[Ack]) -> bytes:
         raise FrameMisuseError("cannot send acknowledgements", why=f"invalid count {len(acks)}")
     parts = []
     for ack in acks:
-        if fault := _fault_of_ack(ack):
+        if fault := _validate_ack(ack):
             raise FrameMisuseError("cannot send an acknowledgement", why=fault)
         try:
             parts.append(
@@ -355,38 +355,38 @@ def read_acks(payload: Data) -> list[Ack]:
     """Decode the acknowledgements in an ACK payload; raise FrameError if invalid."""
     data = bytes(payload)
     if len(data) % ACK_BYTES or not 1 <= len(data) // ACK_BYTES <= MAX_ACKS:
-        raise _refused(f"acknowledgements of {len(data)} bytes")
+        raise _frame_error(f"acknowledgements of {len(data)} bytes")
     acks = []
     for kind, reserved, number, generation, reserved_too, offset, value in _ACK.iter_unpack(data):
         if not AckKind.CHUNK <= kind <= AckKind.BASE:
-            raise _refused(f"an acknowledgement of kind {kind}")
+            raise _frame_error(f"an acknowledgement of kind {kind}")
         if reserved != _NO_RESERVED_3 or reserved_too != _NO_RESERVED_4:
-            raise _refused("an acknowledgement whose reserved bytes are in use")
+            raise _frame_error("an acknowledgement whose reserved bytes are in use")
         ack = Ack(kind, number, generation, offset, value)
-        if fault := _fault_of_ack(ack):
-            raise _refused(fault)
+        if fault := _validate_ack(ack):
+            raise _frame_error(fault)
         acks.append(ack)
     return acks
 
 
-def _fault_of_ack(ack: Ack) -> str:
+def _validate_ack(ack: Ack) -> str:
     match ack.kind:
         case AckKind.CHUNK | AckKind.BASE:
-            possible = 1 <= ack.value <= MAX_CHUNK_BYTES
+            valid = 1 <= ack.value <= MAX_CHUNK_BYTES
         case AckKind.SEGMENT:
-            possible = 0 <= ack.value <= MAX_CHUNK_BYTES
+            valid = 0 <= ack.value <= MAX_CHUNK_BYTES
         case AckKind.ZERO:
-            possible = 1 <= ack.value <= END_OF_FILES
+            valid = 1 <= ack.value <= MAX_FILE_BYTES
         case AckKind.READ:
-            possible = ack.value == 0
+            valid = ack.value == 0
         case AckKind.REFUSED:
-            possible = 1 <= ack.value <= 0xFFFF and ack.offset <= MAX_ERRNO
+            valid = 1 <= ack.value <= 0xFFFF and ack.offset <= MAX_ERRNO
         case _:
             return f"an acknowledgement of kind {ack.kind}"
     if not ack.object:
         return "an acknowledgement of no object"
     size = 0 if ack.kind == AckKind.REFUSED else ack.value
-    if not possible or ack.offset > END_OF_FILES - size:
+    if not valid or ack.offset > MAX_FILE_BYTES - size:
         return f"an acknowledgement of kind {ack.kind} at {ack.offset} with {ack.value}"
     return ""
 
@@ -402,8 +402,8 @@ def read_hello(hello: Data) -> tuple[bytes, int]:
     """
     data = bytes(hello)
     if len(data) < HEADER_BYTES + HELLO_PAYLOAD_BYTES:
-        raise _refused(f"a hello of {len(data)} bytes")
+        raise _frame_error(f"a hello of {len(data)} bytes")
     frame = read_header(data[:HEADER_BYTES], None, MAX_CHUNK_BYTES)
     if frame.type != FrameType.HELLO:
-        raise _refused(f"a connection that begins with a frame of type {frame.type}")
+        raise _frame_error(f"a connection that begins with a frame of type {frame.type}")
     return data[HEADER_BYTES : HEADER_BYTES + LINK_ID_BYTES], frame.stream

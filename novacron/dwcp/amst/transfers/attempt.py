@@ -15,8 +15,8 @@ from typing import Final
 
 import trio
 
-from novacron.dwcp.amst.transfers.byte_streams import next_number
-from novacron.dwcp.amst.transfers.client import SYNC_TIMEOUT, error_of
+from novacron.dwcp.amst.transfers.byte_streams import next_object_number
+from novacron.dwcp.amst.transfers.client import SYNC_TIMEOUT_SECONDS, to_exception
 from novacron.dwcp.amst.transfers.context import Slots
 from novacron.dwcp.amst.transfers.messages import (
     MAX_ENTRIES,
@@ -31,9 +31,9 @@ from novacron.dwcp.amst.transfers.messages import (
     FinishObject,
     Trouble,
 )
-from novacron.dwcp.amst.transfers.outgoing_file import OutgoingFile, Terms, Throttle
-from novacron.dwcp.amst.transfers.sources import SourceEntry, Sources, unreadable
-from novacron.dwcp.amst.transfers.transfer import MAX_ERRORS, Transfer, remedy_of
+from novacron.dwcp.amst.transfers.outgoing_file import AttemptParams, OutgoingFile, Throttle
+from novacron.dwcp.amst.transfers.sources import SourceEntry, Sources, read_error
+from novacron.dwcp.amst.transfers.transfer import MAX_ERRORS, Transfer, format_remedy
 from novacron.dwcp.chunks import take
 from novacron.dwcp.errors import (
     IntegrityError,
@@ -44,24 +44,24 @@ from novacron.dwcp.errors import (
     SourceInvalidError,
     SourceReadError,
     TransferUnknownError,
-    contained,
+    to_novacron_error,
 )
-from novacron.dwcp.link import fault_of_size
+from novacron.dwcp.link import validate_size
 from novacron.dwcp.tree import ROOT_BYTES
 from novacron.errors import NovaCronError
 
-WINDOW: Final = 128
+WINDOW_ENTRIES: Final = 128
 """Offered but unfinished entries: 400 files a second at 100 ms RTT and three RTTs per file."""
 
 LARGE_BYTES: Final = 16 << 20
 
-_LARGE_WEIGHT: Final = WINDOW // 4
+_LARGE_WEIGHT: Final = WINDOW_ENTRIES // 4
 """Allows four large files at once: enough to fill gaps, few enough that some finish early."""
 
 MAX_RESTARTS: Final = 5
 """How often a file that keeps changing is restarted."""
-_COUNT_AT_ONCE: Final = 2048
-_COMMITS: Final = 4
+_COUNT_BATCH_ENTRIES: Final = 2048
+_MAX_CONCURRENT_COMMITS: Final = 4
 _COMMIT_ALONE_BYTES: Final = 64 << 20
 """Larger files are committed alone, so that others do not wait for their sync."""
 
@@ -91,15 +91,15 @@ class _Commit:
 
 class Attempt:
     def __init__(
-        self, transfer: Transfer, throttle: Throttle, terms: Terms, sources: Sources
+        self, transfer: Transfer, throttle: Throttle, terms: AttemptParams, sources: Sources
     ) -> None:
         self._transfer = transfer
         self._counters = transfer.counters
         self._throttle = throttle
         self._terms = terms
         self._sources = sources
-        self._window = Slots(WINDOW)
-        self._queue, self._queued = trio.open_memory_channel[_Commit](WINDOW)
+        self._window = Slots(WINDOW_ENTRIES)
+        self._queue, self._queued = trio.open_memory_channel[_Commit](WINDOW_ENTRIES)
         self._collecting = trio.Lock()
         self._offered_files = self._offered_bytes = self._failed_files = 0
         self._first_remedy = ""
@@ -113,11 +113,11 @@ class Attempt:
             async with trio.open_nursery() as outer:
                 outer.start_soon(self._watch_link)
                 if not self._counters.total_known:
-                    outer.start_soon(self._guard, self._count)
-                for _ in range(_COMMITS):
-                    outer.start_soon(self._guard, self._commit_batches)
+                    outer.start_soon(self._run_or_fail, self._count_totals)
+                for _ in range(_MAX_CONCURRENT_COMMITS):
+                    outer.start_soon(self._run_or_fail, self._commit_batches)
                 async with trio.open_nursery() as files:
-                    await self._guard(self._offer_all, files)
+                    await self._run_or_fail(self._offer_all, files)
                 outer.cancel_scope.cancel()
         if self._failure is not None:
             raise self._failure
@@ -128,13 +128,13 @@ class Attempt:
                 what, why = f"{self._failed_files} of {total} files were not sent", f"{path}: {why}"
             raise ObjectRefusedError(what, why=why, remedy=self._first_remedy)
 
-    async def _guard(self, function: Callable[..., Awaitable[None]], *args: object) -> None:
+    async def _run_or_fail(self, function: Callable[..., Awaitable[None]], *args: object) -> None:
         try:
             await function(*args)
         except NovaCronError as exc:
-            self._fail(exc)
+            self._fail_attempt(exc)
 
-    def _fail(self, exc: NovaCronError) -> None:
+    def _fail_attempt(self, exc: NovaCronError) -> None:
         if isinstance(exc, TransferUnknownError):
             # The receiver restarted; the next attempt announces the transfer again.
             exc = LinkLostError("the receiver no longer knows the transfer", why=str(exc))
@@ -144,20 +144,20 @@ class Attempt:
         self._scope.cancel()
 
     async def _watch_link(self) -> None:
-        self._fail(await self._terms.link.wait_ended())
+        self._fail_attempt(await self._terms.link.wait_ended())
 
     # Offering --------------------------------------------------------------------------------
 
-    async def _count(self) -> None:
+    async def _count_totals(self) -> None:
         """Count files and bytes in a separate walk, since the sending walk waits for the link."""
         async with open_sources(self._transfer) as sources:
             files = size = 0
             walk, more = sources.entries(), True
             while more:
-                found = await trio.to_thread.run_sync(take, walk, _COUNT_AT_ONCE)
+                found = await trio.to_thread.run_sync(take, walk, _COUNT_BATCH_ENTRIES)
                 files += len(found)
                 size += sum(entry.size for entry in found)
-                more = len(found) == _COUNT_AT_ONCE
+                more = len(found) == _COUNT_BATCH_ENTRIES
             self._counters.files_total, self._counters.bytes_total = files, size
             self._counters.total_known = True
 
@@ -166,27 +166,27 @@ class Attempt:
 
         async def flush() -> None:
             await self._throttle.wait_unpaused()
-            for entry, number, state in await self._offer(batch):
+            for entry, number, state in await self._offer_entries(batch):
                 if state.state in WANTED:
-                    nursery.start_soon(self._guard, self._send, entry, number, state)
+                    nursery.start_soon(self._run_or_fail, self._send_file, entry, number, state)
                 else:
-                    self._window.give(_weight(entry))
+                    self._window.release(_window_weight(entry))
             batch.clear()
 
         walk = self._sources.entries()
         while found := await trio.to_thread.run_sync(take, walk, MAX_ENTRIES):
             for entry in found:
-                if fault := fault_of_size(entry.size, self._terms.chunk_bytes):
+                if fault := validate_size(entry.size, self._terms.chunk_bytes):
                     error = SourceInvalidError(
                         f"cannot send {entry.path!r}",
                         why=fault,
                         remedy="shrink the file to the size of its data with truncate --size",
                     )
-                    self._give_up(entry, error)
+                    self._fail_entry(entry, error)
                     continue
-                if batch and self._window.free < _weight(entry):
+                if batch and self._window.free < _window_weight(entry):
                     await flush()
-                await self._window.take(_weight(entry))
+                await self._window.acquire(_window_weight(entry))
                 batch.append(entry)
             if batch:
                 await flush()
@@ -195,7 +195,9 @@ class Attempt:
         for path, why in self._sources.skipped:
             self._transfer.log.info("skipped %s: %s", path, why)
 
-    async def _offer(self, entries: list[SourceEntry]) -> list[tuple[SourceEntry, int, EntryState]]:
+    async def _offer_entries(
+        self, entries: list[SourceEntry]
+    ) -> list[tuple[SourceEntry, int, EntryState]]:
         """Offer entries to the receiver; return each with its object number and state.
 
         Entries that are already done or refused are counted here.
@@ -210,10 +212,10 @@ class Attempt:
             # A small transfer may be fully offered before counting ends.
             max(self._counters.files_total, self._offered_files),
             max(self._counters.bytes_total, self._offered_bytes),
-            [self._offer_of(entry) for entry in entries],
+            [self._build_entry(entry) for entry in entries],
         )
         size = sum(entry.size for entry in entries)  # the receiver may verify existing data
-        answer = await transfer.client.ask(message, EntriesTaken, disk_bytes=size)
+        answer = await transfer.client.request(message, EntriesTaken, disk_bytes=size)
         states = {state.entry: state for state in answer.entries}
         found = []
         for entry, offer in zip(entries, message.entries, strict=True):
@@ -225,14 +227,14 @@ class Attempt:
             elif state.state == "refused":
                 if state.trouble is None:
                     raise MessageError("the receiver refused an entry without a reason")
-                self._give_up(entry, error_of(state.trouble, transfer.peer))
+                self._fail_entry(entry, to_exception(state.trouble, transfer.peer))
             found.append((entry, offer.number, state))
         return found
 
-    def _offer_of(self, entry: SourceEntry) -> Entry:
+    def _build_entry(self, entry: SourceEntry) -> Entry:
         return Entry(
             entry.position,
-            next_number(),
+            next_object_number(),
             self._terms.generation,
             entry.path,
             entry.kind,
@@ -244,10 +246,10 @@ class Attempt:
             entry.identity,
         )
 
-    def _give_up(self, entry: SourceEntry, exc: NovaCronError) -> None:
+    def _fail_entry(self, entry: SourceEntry, exc: NovaCronError) -> None:
         """Count *entry* as failed; re-raise *exc* if it would affect the other files too."""
         if not self._failed_files:
-            self._first_remedy = remedy_of(exc)
+            self._first_remedy = format_remedy(exc)
         self._failed_files += 1
         self._transfer.add_error(entry.path, exc)
         if exc.code in ("dwcp.no_space", "dwcp.target_write", "dwcp.transfer_limit"):
@@ -255,9 +257,9 @@ class Attempt:
 
     # Sending ---------------------------------------------------------------------------------
 
-    async def _send(self, entry: SourceEntry, number: int, state: EntryState) -> None:
+    async def _send_file(self, entry: SourceEntry, number: int, state: EntryState) -> None:
         """Send one file. An error that concerns only this file does not end the attempt."""
-        weight = _weight(entry)
+        weight = _window_weight(entry)
         restarts = MAX_RESTARTS if self._transfer.options.on_change == "restart" else 0
         try:
             while state.state in WANTED:
@@ -271,19 +273,19 @@ class Attempt:
                 # Use a separate walk, since the first may still be running.
                 async with open_sources(self._transfer) as sources:
                     entry = await trio.to_thread.run_sync(sources.refresh, entry)
-                [(_, number, state)] = await self._offer([entry])
+                [(_, number, state)] = await self._offer_entries([entry])
         except (ObjectRefusedError, IntegrityError) as exc:
-            self._give_up(entry, exc)
+            self._fail_entry(entry, exc)
         except (SourceChangedError, SourceReadError) as exc:
-            await self._drop(entry, exc)
+            await self._drop_entry(entry, exc)
         except NovaCronError:
             raise
         except OSError as exc:
-            await self._drop(entry, unreadable(entry.path, exc))
+            await self._drop_entry(entry, read_error(entry.path, exc))
         except Exception as exc:
-            await self._drop(entry, contained(exc, f"sending {entry.path!r}"))
+            await self._drop_entry(entry, to_novacron_error(exc, f"sending {entry.path!r}"))
         finally:
-            self._window.give(weight)
+            self._window.release(weight)
 
     async def _send_version(self, entry: SourceEntry, number: int, state: EntryState) -> None:
         with await trio.to_thread.run_sync(self._sources.open, entry) as file:
@@ -298,9 +300,11 @@ class Attempt:
         await self._commit(entry, root)
         self._counters.count_file(entry.size)
 
-    async def _drop(self, entry: SourceEntry, exc: NovaCronError) -> None:
-        await self._transfer.client.tell(Drop(self._transfer.id, entry.position, Trouble.of(exc)))
-        self._give_up(entry, exc)
+    async def _drop_entry(self, entry: SourceEntry, exc: NovaCronError) -> None:
+        await self._transfer.client.request_raw(
+            Drop(self._transfer.id, entry.position, Trouble.from_error(exc))
+        )
+        self._fail_entry(entry, exc)
 
     # Committing ------------------------------------------------------------------------------
 
@@ -313,7 +317,7 @@ class Attempt:
             self._queue.send_nowait(commit)  # the window bounds the queue
             await commit.done.wait()
         if commit.trouble is not None:
-            raise error_of(commit.trouble, self._transfer.peer)
+            raise to_exception(commit.trouble, self._transfer.peer)
 
     async def _commit_batches(self) -> None:
         while True:
@@ -327,8 +331,11 @@ class Attempt:
     async def _request_commit(self, batch: list[_Commit]) -> None:
         objects = [FinishObject(commit.entry.position, commit.root) for commit in batch]
         size = sum(commit.entry.size for commit in batch)
-        answer = await self._transfer.client.ask(
-            Finish(self._transfer.id, objects), Finished, within=SYNC_TIMEOUT, disk_bytes=size
+        answer = await self._transfer.client.request(
+            Finish(self._transfer.id, objects),
+            Finished,
+            within=SYNC_TIMEOUT_SECONDS,
+            disk_bytes=size,
         )
         troubles = {found.entry: found.trouble for found in answer.objects}
         for commit in batch:
@@ -338,5 +345,5 @@ class Attempt:
             commit.done.set()
 
 
-def _weight(entry: SourceEntry) -> int:
+def _window_weight(entry: SourceEntry) -> int:
     return _LARGE_WEIGHT if entry.size > LARGE_BYTES else 1

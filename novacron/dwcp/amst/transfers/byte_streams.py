@@ -34,20 +34,20 @@ logger = logging.getLogger("novacron.dwcp.streams")
 
 MAX_STREAMS: Final = 64
 """Streams that peers may have open at once; each buffers one window."""
-MAX_WINDOW: Final = 64 << 20
-DEFAULT_WINDOW: Final = 4 << 20
+MAX_WINDOW_BYTES: Final = 64 << 20
+DEFAULT_WINDOW_BYTES: Final = 4 << 20
 _CHUNK_BYTES: Final = 1 << 18
 """The maximum read size, a trade-off between overhead and latency."""
-_REASON_TIMEOUT: Final = 1.0
+_REASON_TIMEOUT_SECONDS: Final = 1.0
 """How long to wait for the link to report why a stream broke."""
 _numbers = itertools.count(1)
-_BACK: Final = 1 << 31
+_FIRST_REVERSE_NUMBER: Final = 1 << 31
 _SERVICE: Final = re.compile(r"[a-z][a-z0-9.-]{0,63}")
 
 
-def next_number() -> int:
+def next_object_number() -> int:
     """Allocate the next outgoing object number; wraps after two billion."""
-    return next(_numbers) % (_BACK - 1) + 1
+    return next(_numbers) % (_FIRST_REVERSE_NUMBER - 1) + 1
 
 
 class ByteStream(trio.abc.HalfCloseableStream):
@@ -78,7 +78,7 @@ class ByteStream(trio.abc.HalfCloseableStream):
         try:
             data = await self._stream.receive_some(max_bytes)
         except trio.BrokenResourceError:
-            with trio.move_on_after(_REASON_TIMEOUT):
+            with trio.move_on_after(_REASON_TIMEOUT_SECONDS):
                 await self._settled.wait()
             self._raise_failure()
             raise
@@ -98,7 +98,7 @@ class ByteStream(trio.abc.HalfCloseableStream):
     async def aclose(self) -> None:
         await self._stream.aclose()
 
-    def _settle(self, failure: DwcpError | None) -> None:
+    def _set_outcome(self, failure: DwcpError | None) -> None:
         """Record how the receive direction ended; later calls are ignored."""
         if not self._settled.is_set():
             self._failure = failure
@@ -129,7 +129,7 @@ class ByteStreams:
         self._handlers.pop(service, None)
 
     async def open(
-        self, node: str, service: str, *, window_bytes: int = DEFAULT_WINDOW
+        self, node: str, service: str, *, window_bytes: int = DEFAULT_WINDOW_BYTES
     ) -> ByteStream:
         """Open a byte stream to *service* on *node*; the caller must close it.
 
@@ -141,8 +141,8 @@ class ByteStreams:
         """
         context = self._context
         peer = await resolve_node(context.network, node)
-        link, number = await context.links.link_to(peer), next_number()
-        id, back = secrets.token_bytes(16), _BACK + number
+        link, number = await context.links.link_to(peer), next_object_number()
+        id, back = secrets.token_bytes(16), _FIRST_REVERSE_NUMBER + number
         request = OpenStream(id, link.link_id, number, back, window_bytes, service)
         return await self._attach(link, request, Client(context.network, context.bodies, peer))
 
@@ -151,7 +151,7 @@ class ByteStreams:
         handler = self._handlers.get(request.service)
         if handler is None:
             raise TransferRefusedError(f"this node has no service {request.service!r}")
-        if request.back < _BACK or request.window > MAX_WINDOW:
+        if request.back < _FIRST_REVERSE_NUMBER or request.window > MAX_WINDOW_BYTES:
             raise StreamDeniedError("invalid byte stream request")
         if self._serving >= MAX_STREAMS:
             raise TransferLimitError(f"too many open byte streams (limit {MAX_STREAMS})")
@@ -168,32 +168,32 @@ class ByteStreams:
                 undo.callback(ours.close)
                 stream = ByteStream(ours, link.peer, request.service)
                 receiving = link.receive_pipe(back, links.fileno(), window_bytes=request.window)
-                undo.push_async_callback(_close, receiving)
+                undo.push_async_callback(_close_all, receiving)
                 if client is not None:
-                    await client.ask(request, Outcome)
+                    await client.request(request, Outcome)
                 chunk_bytes = min(_CHUNK_BYTES, link.max_chunk_bytes)
                 stream.sending = link.send_pipe(
                     out, links.fileno(), chunk_bytes=chunk_bytes, window_bytes=request.window
                 )
-                self._context.start(self._run, stream, stream.sending, receiving)
+                self._context.start(self._supervise, stream, stream.sending, receiving)
                 undo.pop_all()
         return stream
 
     async def _serve(self, handler: StreamHandler, stream: ByteStream) -> None:
-        facts = {"peer": stream.peer, "service": stream.service}
+        extra = {"peer": stream.peer, "service": stream.service}
         try:
             await handler(stream)
         except (NovaCronError, trio.BrokenResourceError, trio.ClosedResourceError) as exc:
-            logger.info("byte stream failed: %s", exc, extra=facts)
+            logger.info("byte stream failed: %s", exc, extra=extra)
         except Exception:
             # One stream's handler must not end the component.
-            logger.exception("byte stream handler failed", extra=facts)
+            logger.exception("byte stream handler failed", extra=extra)
         finally:
             self._serving -= 1
             with trio.CancelScope(shield=True), contextlib.suppress(trio.BrokenResourceError):
                 await stream.aclose()
 
-    async def _run(
+    async def _supervise(
         self, stream: ByteStream, sending: Transmission, receiving: Transmission
     ) -> None:
         """Wait for both directions of a stream to end; a failure of one aborts the other."""
@@ -202,24 +202,24 @@ class ByteStreams:
             try:
                 await transmission.wait()
             except DwcpError as exc:
-                stream._settle(exc)
+                stream._set_outcome(exc)
                 nursery.cancel_scope.cancel()
             else:
                 if settle:
-                    stream._settle(None)
+                    stream._set_outcome(None)
 
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(wait, sending, False)
                 nursery.start_soon(wait, receiving, True)
         finally:
-            stream._settle(
+            stream._set_outcome(
                 LinkLostError("the byte stream was aborted", why="the node is shutting down")
             )
-            await _close(sending, receiving)
+            await _close_all(sending, receiving)
 
 
-async def _close(*objects: Transmission) -> None:
+async def _close_all(*objects: Transmission) -> None:
     with trio.CancelScope(shield=True):
         for transmission in objects:
             await transmission.aclose()

@@ -7,7 +7,7 @@ from typing import Final, TypeVar
 from novacron.address import is_loopback
 from novacron.dwcp import errors
 from novacron.dwcp.amst.links.address_book import data_host
-from novacron.dwcp.amst.transfers.bodies import Bodies
+from novacron.dwcp.amst.transfers.message_compression import MessageCompressor
 from novacron.dwcp.amst.transfers.messages import REQUESTS, Trouble
 from novacron.dwcp.errors import PeerUnreachableError, TransferRefusedError
 from novacron.dwcp.messages import Message, pack, unpack
@@ -20,14 +20,14 @@ from novacron.network.session import (
     STATUS_UNKNOWN_METHOD,
 )
 
-ASK_TIMEOUT: Final = 60.0
+REQUEST_TIMEOUT_SECONDS: Final = 60.0
 """Allows for a few system calls on a busy disk."""
 
-SYNC_TIMEOUT: Final = 600.0
+SYNC_TIMEOUT_SECONDS: Final = 600.0
 """For responses that wait for files to be synced."""
-GOODBYE_TIMEOUT: Final = 10.0
+END_TIMEOUT_SECONDS: Final = 10.0
 """For announcing a transfer's end; if the peer misses it, partial files just stay longer."""
-DISK_BPS: Final = 50_000_000
+DISK_BYTES_PER_SECOND: Final = 50_000_000
 """The assumed read and sync rate of a slow disk."""
 A = TypeVar("A", bound=Message)
 
@@ -44,7 +44,7 @@ class StoppingError(DwcpError, TransientError):
     code = "dwcp.stopping"
 
 
-_KNOWN: Final = {
+_ERRORS_BY_CODE: Final = {
     found.code: found
     for found in vars(errors).values()
     if isinstance(found, type) and issubclass(found, DwcpError)
@@ -56,13 +56,18 @@ class UnknownRequestError(PeerUnreachableError):
 
 
 class Client:
-    def __init__(self, network: Network, bodies: Bodies, peer: str) -> None:
+    def __init__(self, network: Network, bodies: MessageCompressor, peer: str) -> None:
         self._network = network
         self._bodies = bodies
         self._peer = peer
 
-    async def ask(
-        self, message: Message, kind: type[A], *, within: float = ASK_TIMEOUT, disk_bytes: int = 0
+    async def request(
+        self,
+        message: Message,
+        kind: type[A],
+        *,
+        within: float = REQUEST_TIMEOUT_SECONDS,
+        disk_bytes: int = 0,
     ) -> A:
         """Send a request and return the response, allowing extra time for *disk_bytes* of I/O.
 
@@ -70,25 +75,30 @@ class Client:
           PeerUnreachableError: there is no session or no response; retryable.
           DwcpError: the peer refused, or its response is malformed.
         """
-        answer = unpack(kind, await self.tell(message, within=within + disk_bytes / DISK_BPS))
-        if (trouble := answer[0]) is not None:
-            raise error_of(trouble, self._peer)
-        return answer
+        response = unpack(
+            kind,
+            await self.request_raw(message, within=within + disk_bytes / DISK_BYTES_PER_SECOND),
+        )
+        if (trouble := response[0]) is not None:
+            raise to_exception(trouble, self._peer)
+        return response
 
-    async def tell(self, message: Message, *, within: float = ASK_TIMEOUT) -> bytes:
+    async def request_raw(
+        self, message: Message, *, within: float = REQUEST_TIMEOUT_SECONDS
+    ) -> bytes:
         """Send a request and return the raw response without checking it for a refusal."""
         peer, (method, _) = self._peer, REQUESTS[type(message)]
         try:
             session = self._network.session(peer) or await self._network.reach(peer)
             body = self._bodies.encode(session, pack(message))
-            answer = await session.request(method, body, within=within)
+            response = await session.request(method, body, within=within)
         except RequestFailedError as exc:
-            raise _refusal(peer, exc) from exc
+            raise _request_error(peer, exc) from exc
         except NetworkError as exc:
             raise PeerUnreachableError(f"node {peer} is not responding", why=str(exc)) from exc
-        return await self._bodies.decode(answer)
+        return await self._bodies.decode(response)
 
-    def on_this_host(self) -> bool:
+    def is_same_host(self) -> bool:
         session = self._network.session(self._peer)
         return session is not None and is_loopback(data_host(session))
 
@@ -104,7 +114,7 @@ async def resolve_node(network: Network, node: str) -> str:
         raise
 
 
-def _refusal(peer: str, exc: RequestFailedError) -> DwcpError:
+def _request_error(peer: str, exc: RequestFailedError) -> DwcpError:
     if exc.status == STATUS_UNKNOWN_METHOD:
         return UnknownRequestError(
             f"node {peer} does not accept transfers",
@@ -117,9 +127,9 @@ def _refusal(peer: str, exc: RequestFailedError) -> DwcpError:
     return PeerUnreachableError(f"node {peer} failed to handle the request", why=exc.why)
 
 
-def error_of(trouble: Trouble, peer: str) -> DwcpError:
+def to_exception(trouble: Trouble, peer: str) -> DwcpError:
     """Convert a peer's error report to an exception; unknown codes become permanent refusals."""
-    kind: type[DwcpError] = _KNOWN.get(trouble.code, TransferRefusedError)
+    kind: type[DwcpError] = _ERRORS_BY_CODE.get(trouble.code, TransferRefusedError)
     key = trouble.key
     # The sender reports its failures to the receiver, so the key may already name a node.
     if key and " of node " not in key:

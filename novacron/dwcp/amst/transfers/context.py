@@ -12,14 +12,14 @@ import trio
 
 from novacron.config.schema import DwcpSettings
 from novacron.dwcp.amst.links.registry import Links
-from novacron.dwcp.amst.transfers.bodies import Bodies
 from novacron.dwcp.amst.transfers.client import StoppingError
+from novacron.dwcp.amst.transfers.message_compression import MessageCompressor
 from novacron.dwcp.amst.transfers.paths import Confinement
 from novacron.dwcp.amst.transfers.store import IncomingStore, OutgoingStore
 from novacron.dwcp.amst.transfers.targets import Reserve
-from novacron.dwcp.errors import UnforeseenError, contained
+from novacron.dwcp.errors import UnexpectedError, to_novacron_error
 from novacron.dwcp.hde import choice
-from novacron.dwcp.hde.blocks.cutting import find_cut
+from novacron.dwcp.hde.blocks.chunking import load_chunker
 from novacron.dwcp.hde.blocks.library import BlockLibrary
 from novacron.dwcp.hde.messages import MessageCodec
 from novacron.network import Network
@@ -29,16 +29,16 @@ logger = logging.getLogger("novacron.dwcp.transfers")
 
 RETRY: Final = RetryPolicy(delay=1.0, factor=2.0, max_delay=30.0, jitter=0.25)
 """Jittered, so that interrupted transfers do not all retry at once."""
-MAX_OPEN: Final = 1024
+MAX_OPEN_FILES: Final = 1024
 """Files received at once, regardless of the descriptor limit."""
 
 
-async def _run_alone(function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
+async def _run_isolated(function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
     try:
         await function(*args)
     except Exception as exc:
-        error = contained(exc, "a transfer task")
-        if not isinstance(error, UnforeseenError):  # already logged
+        error = to_novacron_error(exc, "a transfer task")
+        if not isinstance(error, UnexpectedError):  # already logged
             logger.warning("transfer task failed: %s", error)
 
 
@@ -50,14 +50,14 @@ class Slots:
         self._freed = trio.lowlevel.ParkingLot()
         self._turn = trio.Lock()
 
-    async def take(self, count: int) -> None:
+    async def acquire(self, count: int) -> None:
         # FIFO, so that small requests cannot starve a large one.
         async with self._turn:
             while self.free < count:
                 await self._freed.park()
             self.free -= count
 
-    def give(self, count: int) -> None:
+    def release(self, count: int) -> None:
         self.free += count
         self._freed.unpark_all()
 
@@ -81,10 +81,10 @@ class Context:
         self.network = network
         self.links = links
         self.settings = settings.amst
-        self.coding = choice.default(hde)
+        self.coding = choice.default_coding(hde)
         keep = state / "messages" if hde.keep_messages else None
-        self.bodies = Bodies(codec or MessageCodec(hde.dictionary), keep)
-        self.blocks = BlockLibrary(state / "blocks", hde, *find_cut())
+        self.bodies = MessageCompressor(codec or MessageCodec(hde.dictionary), keep)
+        self.blocks = BlockLibrary(state / "blocks", hde, *load_chunker())
         self.outgoing = OutgoingStore(state / "outgoing")
         self.incoming = IncomingStore(state / "incoming")
         self.confinement = Confinement(settings.amst.directories or [data / "transfers"])
@@ -94,20 +94,20 @@ class Context:
         self.senders = trio.CapacityLimiter(settings.amst.max_transfers)
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         # Each incoming file uses three descriptors: file, directory and journal.
-        most = MAX_OPEN if soft == resource.RLIM_INFINITY else min(MAX_OPEN, soft // 6)
-        self.open_files = Slots(max(16, most))
-        self.checks = trio.CapacityLimiter(2)
+        limit = MAX_OPEN_FILES if soft == resource.RLIM_INFINITY else min(MAX_OPEN_FILES, soft // 6)
+        self.open_files = Slots(max(16, limit))
+        self.verify_threads = trio.CapacityLimiter(2)
         """Limits verification threads; more would only make disks seek."""
 
     def start(self, function: Callable[..., Awaitable[Any]], *args: Any) -> None:
         """Start a task whose failure is only logged; raise StoppingError during shutdown."""
         if self.nursery is None:
-            raise stopping()
+            raise stopping_error()
         try:
-            self.nursery.start_soon(_run_alone, function, args)
+            self.nursery.start_soon(_run_isolated, function, args)
         except RuntimeError as exc:  # the nursery is closed
-            raise stopping() from exc
+            raise stopping_error() from exc
 
 
-def stopping() -> StoppingError:
+def stopping_error() -> StoppingError:
     return StoppingError("not accepting transfers", why="the node is shutting down")

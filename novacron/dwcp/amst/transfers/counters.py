@@ -63,7 +63,7 @@ class Counters:
         self._resent, self._wire_bytes = stored.bytes_resent, float(stored.wire_bytes)
         self._exported = stored.bytes_moved
         self._parts = 0
-        self._coded = CodingReport.of_json(stored.coding)
+        self._coded = CodingReport.from_json(stored.coding)
         self._wire: WireShare | None = None
         self._rate, self._wire_rate, self._advance = Meter(), Meter(), Meter()
 
@@ -77,7 +77,7 @@ class Counters:
             resent += found.resent_bytes
         return Progress(done, moved, zero, resent, 0, 0)
 
-    def arrived(self) -> tuple[int, int]:
+    def completed(self) -> tuple[int, int]:
         """Return the numbers of files and bytes that the receiver has."""
         files, size = self._highest
         return (
@@ -93,7 +93,7 @@ class Counters:
 
     def totals(self) -> Totals:
         progress = self.progress()
-        files_done, bytes_done = self.arrived()
+        files_done, bytes_done = self.completed()
         return Totals(
             files_total=max(self.files_total, files_done),
             files_done=files_done,
@@ -110,32 +110,32 @@ class Counters:
 
     def rates(self) -> tuple[float, float, float | None]:
         """Return the payload and wire rates in bytes per second, and the ETA in seconds."""
-        now, left = trio.current_time(), self.bytes_total - self.arrived()[1]
+        now, left = trio.current_time(), self.bytes_total - self.completed()[1]
         eta = eta_seconds(left, self._advance.rate(now)) if self.total_known else None
         return self._rate.rate(now), self._wire_rate.rate(now), eta
 
     def sample(self) -> None:
         """Update the rate meters and the byte metric; called twice a second."""
         now, found = trio.current_time(), self.progress()
-        self._rate.note(now, found.moved_bytes)
-        self._advance.note(now, found.moved_bytes + found.zero_bytes)
+        self._rate.record(now, found.moved_bytes)
+        self._advance.record(now, found.moved_bytes + found.zero_bytes)
         if (moved := found.moved_bytes - self._parts) > self._exported:
             TRANSFER_BYTES.inc(self._direction, by=moved - self._exported)
             self._exported = moved
         if self._wire is not None:
-            self._wire_bytes += self._wire.note(found.moved_bytes)
-            self._wire_rate.note(now, int(self._wire_bytes))
+            self._wire_bytes += self._wire.advance(found.moved_bytes)
+            self._wire_rate.record(now, int(self._wire_bytes))
 
     def begin_attempt(self, link: Link) -> None:
         """Reset the per-attempt counters, since each attempt offers all files again."""
-        self._highest = self.arrived()
+        self._highest = self.completed()
         self.files_done = self._done = 0
         self._wire = WireShare(link, self._direction, self.progress().moved_bytes)
         self._rate, self._wire_rate, self._advance = Meter(), Meter(), Meter()
         self.sample()
 
     def end_attempt(self) -> None:
-        self._highest = self.arrived()
+        self._highest = self.completed()
         self.sample()
         self._wire = None
 
@@ -146,9 +146,9 @@ class Counters:
             self._direction, by=max(0, self.deduplicated - self._stored.bytes_deduplicated)
         )
 
-    def absorb(self, transmission: Transmission) -> None:
+    def retire_object(self, transmission: Transmission) -> None:
         """Add a stopped object's bytes to the totals; :meth:`count_file` marks them done."""
-        self._highest = self.arrived()
+        self._highest = self.completed()
         if self.active.pop(transmission, None) is None:
             return
         found = transmission.progress()
@@ -157,7 +157,7 @@ class Counters:
         self._resent += found.resent_bytes
         self._coded = self._coded.plus(transmission.coding())
 
-    def count_parts(self, size: int) -> None:
+    def count_partial_matches(self, size: int) -> None:
         """Count *size* deduplicated bytes inside chunks that the link reports as fully moved."""
         self._parts += size
         self.deduplicated += size
@@ -184,7 +184,7 @@ class WireShare:
             return counters.wire_sent_bytes, counters.sent_bytes
         return counters.wire_received_bytes, counters.received_bytes
 
-    def note(self, moved: int) -> float:
+    def advance(self, moved: int) -> float:
         """Return the transfer's wire bytes since the last call.
 
         Uses totals, since per-interval deltas would miss bytes between reading *moved* and the

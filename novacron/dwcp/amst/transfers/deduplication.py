@@ -25,6 +25,7 @@ from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.dwcp.chunks import Descriptor, open_regular, read_exactly
 from novacron.dwcp.errors import LinkLostError, MessageError
 from novacron.dwcp.hde.blocks import ownership
+from novacron.dwcp.hde.blocks.chunking import Checksums
 from novacron.dwcp.hde.blocks.core import (
     SCHEME,
     Block,
@@ -32,15 +33,14 @@ from novacron.dwcp.hde.blocks.core import (
     Coverage,
     Location,
     Stamp,
-    pieces,
+    split_by_chunk,
     unpack_blocks,
 )
-from novacron.dwcp.hde.blocks.cutting import Checksums
 from novacron.errors import NovaCronError
 
 logger = logging.getLogger("novacron.dwcp.blocks")
 
-_OPEN_FILES: Final = 16
+_MAX_OPEN_FILES: Final = 16
 """Source files cached open; matching blocks come in runs from few files."""
 
 
@@ -55,7 +55,7 @@ class Deduplication:
         self._min_bytes = 0
         self._has_blocks = False
 
-    async def agree(self, message: AskDedup, options: TransferOptions) -> Dedup:
+    async def negotiate(self, message: AskDedup, options: TransferOptions) -> Dedup:
         """Negotiate deduplication; a pull's *options* override the sender's unless ``auto``."""
         library = self.library
         policy = options.dedup if options.dedup in ("always", "never") else message.policy
@@ -63,29 +63,29 @@ class Deduplication:
         self._agreed = library.usable and policy != "never" and message.scheme == SCHEME.number
         self._min_bytes = max(1, message.min_bytes, library.settings.dedup_min_bytes)
         if self._agreed:
-            await trio.to_thread.run_sync(self._look_at_index, limiter=library.threads)
+            await trio.to_thread.run_sync(self._check_index, limiter=library.threads)
         return Dedup(None, policy, SCHEME.number if self._agreed else NO_SCHEME)
 
-    def _look_at_index(self) -> None:
-        with self.library.index_of(self.tenant) as index:
+    def _check_index(self) -> None:
+        with self.library.tenant_index(self.tenant) as index:
             self._has_blocks = index is not None and not index.empty
 
-    def mark(self, descriptor: int) -> None:
+    def label_tenant(self, descriptor: int) -> None:
         """Label a file with its tenant, in case another tenant overwrites it later. Blocks."""
         if self.tenant != self.library.settings.tenant:
-            ownership.mark(descriptor, self.tenant)
+            ownership.label_file(descriptor, self.tenant)
 
-    def may_know(self, descriptor: int, *, indexed: bool = False) -> bool:
+    def may_read(self, descriptor: int, *, indexed: bool = False) -> bool:
         """Return whether the tenant may read a file's content. Blocks."""
         default = self.library.settings.tenant
-        return ownership.is_of(descriptor, self.tenant, default=default, indexed=indexed)
+        return ownership.belongs_to(descriptor, self.tenant, default=default, indexed=indexed)
 
     async def copier_for(self, file: IncomingFile, *, partial: bool) -> BlockCopier | None:
         """Return a block copier for *file*, or None if deduplication is not worthwhile."""
-        left = file.entry.size - file.held * file.entry.chunk_bytes
+        left = file.entry.size - file.held_chunks * file.entry.chunk_bytes
         if not self._agreed or left < self._min_bytes:
             return None
-        old = await trio.to_thread.run_sync(self._open_old, file, limiter=self.library.threads)
+        old = await trio.to_thread.run_sync(self._open_basis, file, limiter=self.library.threads)
         if old is None and not self._has_blocks:
             return None
         copier = BlockCopier(self, file, partial=partial)
@@ -97,17 +97,17 @@ class Deduplication:
             raise
         return copier
 
-    def _open_old(self, file: IncomingFile) -> Descriptor | None:
+    def _open_basis(self, file: IncomingFile) -> Descriptor | None:
         """Open the basis file (the one being overwritten), if the tenant may read it."""
-        old, indexed = file.part.open_old(), False
+        old, indexed = file.part.open_basis(), False
         if old is None:
             return None
         with contextlib.suppress(OSError):
-            file.located = file.part.locate()
-            stamp = Stamp.of(os.fstat(old.descriptor))
-            with self.library.index_of(self.tenant) as index:
-                indexed = index is not None and index.knows(os.fsencode(file.located), stamp)
-            if self.may_know(old.descriptor, indexed=indexed):
+            file.real_path = file.part.real_path()
+            stamp = Stamp.from_stat(os.fstat(old.descriptor))
+            with self.library.tenant_index(self.tenant) as index:
+                indexed = index is not None and index.is_indexed(os.fsencode(file.real_path), stamp)
+            if self.may_read(old.descriptor, indexed=indexed):
                 return old
         old.close()
         return None
@@ -147,19 +147,19 @@ class BlockCopier:
                 with old:
                     await self._dedup.library.index_file(
                         self._dedup.tenant,
-                        self._file.located,
+                        self._file.real_path,
                         descriptor=old.descriptor,
-                        gently=False,
+                        throttle=False,
                         # Bounded: the sender times out, and images rarely halve.
-                        most=2 * self._file.entry.size,
-                        go_on=lambda: not self.interrupted,
+                        max_bytes=2 * self._file.entry.size,
+                        should_continue=lambda: not self.interrupted,
                     )
         except (OSError, EOFError) as exc:
             logger.info("cannot index %s: %s", self._file.part.path, exc)
         finally:
             self._prepared.set()
 
-    async def take(self, page: Blocks) -> bytes:
+    async def copy_page(self, page: Blocks) -> bytes:
         """Copy the blocks of *page* that this node has; returns their bitmap."""
         begin, end, size = page.begin, page.end, self._file.entry.size
         self._check_running()
@@ -177,7 +177,7 @@ class BlockCopier:
             await self._prepared.wait()
             threads = self._dedup.library.threads
             held = await trio.to_thread.run_sync(
-                self._copy, blocks, end, page.last, limiter=threads
+                self._copy_blocks, blocks, end, page.last, limiter=threads
             )
         self._next_page = None if page.last else end
         return held
@@ -197,10 +197,10 @@ class BlockCopier:
 
     # In a thread -----------------------------------------------------------------------------
 
-    def _copy(self, blocks: list[Block], end: int, last: bool) -> bytes:
+    def _copy_blocks(self, blocks: list[Block], end: int, last: bool) -> bytes:
         held = bytearray(runs.bitmap_bytes(len(blocks)))
         locations: list[list[Location]] = [[] for _ in blocks]
-        with self._dedup.library.index_of(self._dedup.tenant) as index:
+        with self._dedup.library.tenant_index(self._dedup.tenant) as index:
             if index is not None:
                 locations = index.find([digest for _, _, digest in blocks])
         with contextlib.closing(_BlockReader(self._dedup)) as reader:
@@ -212,14 +212,16 @@ class BlockCopier:
             self._write_chunk(self._coverage.finish(end))
         if self._unrecorded and (last or self._unrecorded >= CHECKPOINT_BYTES):
             leaves = self._whole.leaves
-            self._file.record(bytes(self._whole.bits), lambda at, count: leaves[at : at + count])
+            self._file.journal_chunks(
+                bytes(self._whole.bits), lambda at, count: leaves[at : at + count]
+            )
             self._unrecorded = 0
         return bytes(held)
 
     def _copy_block(self, block: Block, reader: _BlockReader, locations: list[Location]) -> bool:
         offset, size, digest = block
         chunk_bytes = self._file.entry.chunk_bytes
-        every = pieces(offset, size, chunk_bytes)
+        every = split_by_chunk(offset, size, chunk_bytes)
         parts = [part for part in every if not runs.is_set(self._journalled, part[0])]
         data = reader.read(size, digest, locations) if parts else None
         for chunk, start, length in parts:
@@ -264,7 +266,7 @@ class _BlockReader:
                 continue
             data = memoryview(bytearray(size))
             try:
-                read_exactly(self._descriptor(location), data, location.offset)
+                read_exactly(self._open_indexed(location), data, location.offset)
             except (OSError, EOFError):
                 self._stale_files.add(location.file)
                 continue
@@ -274,16 +276,16 @@ class _BlockReader:
             self._stale_blocks.append(location)
         return None
 
-    def _descriptor(self, location: Location) -> int:
+    def _open_indexed(self, location: Location) -> int:
         """Open an indexed file; raise OSError if it is missing, changed or another tenant's."""
         file = self._open.pop(location.file, None)
         if file is None:
             file = open_regular(location.path)
-            same = Stamp.of(os.fstat(file.descriptor)) == location.stamp
-            if not same or not self._dedup.may_know(file.descriptor, indexed=True):
+            same = Stamp.from_stat(os.fstat(file.descriptor)) == location.stamp
+            if not same or not self._dedup.may_read(file.descriptor, indexed=True):
                 file.close()
                 raise OSError(errno.ESTALE, "the file changed since it was indexed")
-            if len(self._open) >= _OPEN_FILES:
+            if len(self._open) >= _MAX_OPEN_FILES:
                 self._open.pop(next(iter(self._open))).close()
         self._open[location.file] = file
         return file.descriptor
@@ -292,8 +294,8 @@ class _BlockReader:
         """Close the source files and report used and stale entries to the index."""
         for file in self._open.values():
             file.close()
-        with self._dedup.library.index_of(self._dedup.tenant) as index:
+        with self._dedup.library.tenant_index(self._dedup.tenant) as index:
             if index is not None:
-                index.forget(self._stale_files)
-                index.forget_blocks(self._stale_blocks)
+                index.remove_files(self._stale_files)
+                index.remove_blocks(self._stale_blocks)
                 index.touch(self._used - self._stale_files)

@@ -9,16 +9,16 @@ from novacron.dwcp.amst.transfers import targets
 from novacron.dwcp.amst.transfers.deduplication import Deduplication
 from novacron.dwcp.amst.transfers.incoming_file import IncomingFile
 from novacron.dwcp.amst.transfers.messages import Entry
-from novacron.dwcp.amst.transfers.paths import Place, fault_of_path
-from novacron.dwcp.amst.transfers.store import Ledger, saving_state, version_of
+from novacron.dwcp.amst.transfers.paths import PathHandle, validate_path
+from novacron.dwcp.amst.transfers.store import Ledger, file_version, saving_state
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import (
     MessageError,
     SourceChangedError,
     TransferRefusedError,
-    contained,
+    to_novacron_error,
 )
-from novacron.dwcp.link import fault_of_size
+from novacron.dwcp.link import validate_size
 from novacron.errors import NovaCronError
 
 MAX_DIRECTORIES: Final = 1_000_000
@@ -29,14 +29,14 @@ class Destinations:
     """The destination files of one attempt, below *place*. All methods block."""
 
     def __init__(
-        self, transfer: Transfer, place: Place, ledger: Ledger, dedup: Deduplication
+        self, transfer: Transfer, place: PathHandle, ledger: Ledger, dedup: Deduplication
     ) -> None:
         self._transfer = transfer
         self._place = place
         self._ledger = ledger
         self._dedup = dedup
         self._directory = transfer.context.incoming.directory(transfer.record.id)
-        self._made: dict[str, tuple[int, int]] = {}
+        self._created: dict[str, tuple[int, int]] = {}
         """Mode and mtime of the directories that this transfer created, by path."""
 
     def close(self) -> None:
@@ -57,55 +57,55 @@ class Destinations:
             try:
                 with self._place.open_below(path) as below:
                     if entry.kind == "dir":
-                        self._make_directory(entry, path, below)
+                        self._create_directory(entry, path, below)
                     elif file := self._prepare_file(entry, path, below, pending):
                         pending += file.pending_bytes
                         if file.journal is None:
                             fresh.append((path, file.subject.identity))
                 found.append(file)
             except Exception as exc:
-                found.append(contained(exc, f"preparing {entry.path!r}"))
+                found.append(to_novacron_error(exc, f"preparing {entry.path!r}"))
         if fresh:
             with saving_state(self._directory):
-                self._ledger.note_open(fresh)
+                self._ledger.record_opened(fresh)
         return found
 
     def _local_path(self, path: str) -> str:
-        if not self._place.name or fault_of_path(path):  # `open_below` refuses a bad path
+        if not self._place.name or validate_path(path):  # `open_below` refuses a bad path
             return path
         return "/".join((self._place.name, *path.split("/")[1:]))
 
-    def _make_directory(self, entry: Entry, path: str, place: Place) -> None:
-        if len(self._made) >= MAX_DIRECTORIES:
+    def _create_directory(self, entry: Entry, path: str, place: PathHandle) -> None:
+        if len(self._created) >= MAX_DIRECTORIES:
             raise MessageError(f"the peer sent more than {MAX_DIRECTORIES} directories")
         if not targets.is_directory(place):
             with saving_state(self._directory):
-                self._ledger.note_made(path)
+                self._ledger.record_created(path)
         targets.create_directory(place)
-        if self._ledger.has_made(path):  # leave existing directories unchanged
-            self._made[path] = entry.mode, entry.mtime_ns
+        if self._ledger.has_created(path):  # leave existing directories unchanged
+            self._created[path] = entry.mode, entry.mtime_ns
 
     def _prepare_file(
-        self, entry: Entry, path: str, place: Place, pending: int
+        self, entry: Entry, path: str, place: PathHandle, pending: int
     ) -> IncomingFile | None:
-        if fault := fault_of_size(entry.size, entry.chunk_bytes):
+        if fault := validate_size(entry.size, entry.chunk_bytes):
             raise TransferRefusedError(f"cannot receive {path!r}", why=fault)
         transfer, ledger = self._transfer, self._ledger
-        version = version_of(entry.size, entry.mtime_ns)
-        there = targets.found_at(place)
-        is_same = there == (entry.size, entry.mtime_ns)
+        version = file_version(entry.size, entry.mtime_ns)
+        existing = targets.stat_destination(place)
+        is_same = existing == (entry.size, entry.mtime_ns)
         # A transfer may always overwrite a file that it wrote itself, unless that has changed since.
-        own = there is not None and (
-            ledger.has_finished(path, version_of(*there))
+        own = existing is not None and (
+            ledger.has_finished(path, file_version(*existing))
             or (is_same and ledger.has_finished(path, entry.identity))  # first-release format
         )
         if is_same and (own or self._is_unchanged(entry, place)):
-            targets.remove_part(place, transfer.id)
+            targets.remove_partial_file(place, transfer.id)
             return None
         overwrite = transfer.options.overwrite or own
         opened = ledger.opened.get(path)
         if opened in (version.hex(), entry.identity.hex()):
-            if part := targets.open_part(place, transfer.id, entry.size):
+            if part := targets.open_partial_file(place, transfer.id, entry.size):
                 file = IncomingFile(transfer, entry, path, part, bytes.fromhex(opened), overwrite)
                 if file.read_journal():
                     return file
@@ -117,13 +117,13 @@ class Destinations:
                 remedy="send the file again, from a snapshot if it is being written to, or set on_change: restart",
             )
         transfer.context.reserve.check(place, pending + (0 if entry.sparse else entry.size))
-        part = targets.create_part(place, transfer.id, entry.size, overwrite=overwrite)
+        part = targets.create_partial_file(place, transfer.id, entry.size, overwrite=overwrite)
         file = IncomingFile(transfer, entry, path, part, version, overwrite)
         file.remove_journal()
-        self._dedup.mark(part.descriptor)
+        self._dedup.label_tenant(part.descriptor)
         return file
 
-    def _is_unchanged(self, entry: Entry, place: Place) -> bool:
+    def _is_unchanged(self, entry: Entry, place: PathHandle) -> bool:
         """Return whether an existing file with the same size and mtime can be skipped.
 
         Whole-second mtimes never match: archives and build tools reuse them across versions.
@@ -131,7 +131,7 @@ class Destinations:
         return (
             self._transfer.options.overwrite
             and entry.mtime_ns % 1_000_000_000 != 0
-            and targets.keep_file(place, entry.mode, self._dedup.may_know)
+            and targets.reuse_file(place, entry.mode, self._dedup.may_read)
         )
 
     def commit(self, whole: list[IncomingFile]) -> dict[IncomingFile, NovaCronError]:
@@ -141,12 +141,12 @@ class Destinations:
         for file in whole:
             try:
                 mtime_ns = file.part.set_attributes(file.entry.mode, file.entry.mtime_ns)
-                versions.append((file.path, version_of(file.entry.size, mtime_ns)))
+                versions.append((file.path, file_version(file.entry.size, mtime_ns)))
             except Exception as exc:
-                failures[file] = contained(exc, f"finishing {file.path!r}")
+                failures[file] = to_novacron_error(exc, f"finishing {file.path!r}")
         try:
             with saving_state(self._directory):
-                self._ledger.note_finished(versions)
+                self._ledger.record_finished(versions)
         except NovaCronError as exc:
             failures = dict.fromkeys(whole, exc)
         for file in whole:
@@ -154,11 +154,11 @@ class Destinations:
                 if file not in failures:
                     file.commit()
             except Exception as exc:
-                failures[file] = contained(exc, f"finishing {file.path!r}")
+                failures[file] = to_novacron_error(exc, f"finishing {file.path!r}")
             finally:
                 file.close()
         with contextlib.suppress(OSError):
-            self._ledger.note_gone([file.path for file in whole if file not in failures])
+            self._ledger.record_removed([file.path for file in whole if file not in failures])
         return failures
 
     def abandon(self, file: IncomingFile) -> None:
@@ -168,11 +168,11 @@ class Destinations:
         file.remove_journal()
         file.close()
         with saving_state(self._directory):
-            self._ledger.note_gone([file.path])
+            self._ledger.record_removed([file.path])
 
     def finish_directories(self) -> None:
         """Set mode and mtime of the new directories; raises TargetWriteError, PathDeniedError."""
         # Innermost first: a parent's new mode may forbid entering it.
-        for path, (mode, mtime_ns) in reversed(self._made.items()):
+        for path, (mode, mtime_ns) in reversed(self._created.items()):
             with self._place.open_below(path) as below:
                 targets.finish_directory(below, mode, mtime_ns)

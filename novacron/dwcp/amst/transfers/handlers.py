@@ -12,11 +12,11 @@ from typing import Any, Final
 
 import trio
 
-from novacron.dwcp.amst.transfers.bodies import DICTIONARIES
 from novacron.dwcp.amst.transfers.byte_streams import ByteStreams
 from novacron.dwcp.amst.transfers.client import BusyError, StoppingError
-from novacron.dwcp.amst.transfers.context import Context, stopping
+from novacron.dwcp.amst.transfers.context import Context, stopping_error
 from novacron.dwcp.amst.transfers.incoming import Incoming, Pulled
+from novacron.dwcp.amst.transfers.message_compression import DICTIONARIES
 from novacron.dwcp.amst.transfers.messages import (
     REQUESTS,
     Begin,
@@ -29,7 +29,7 @@ from novacron.dwcp.amst.transfers.options import TransferOptions, priority_at
 from novacron.dwcp.amst.transfers.outgoing import Outgoing
 from novacron.dwcp.amst.transfers.registry import Registry
 from novacron.dwcp.amst.transfers.store import TransferRecord
-from novacron.dwcp.errors import LinkLostError, TransferRefusedError, contained
+from novacron.dwcp.errors import LinkLostError, TransferRefusedError, to_novacron_error
 from novacron.dwcp.link import Link
 from novacron.dwcp.messages import Message, pack, unpack
 from novacron.network.session import PeerSession, RequestHandler
@@ -47,20 +47,22 @@ class Handlers:
     def methods(self) -> dict[str, RequestHandler]:
         """Return the request handlers of the transfer protocol, by method name."""
         found = {method: partial(self._handle, kind) for kind, (method, _) in REQUESTS.items()}
-        return {**found, DICTIONARIES: self._context.bodies.take_ask}
+        return {**found, DICTIONARIES: self._context.bodies.handle_negotiation}
 
     async def _handle(self, kind: type[Message], session: PeerSession, body: bytes) -> bytes:
         message = unpack(kind, await self._context.bodies.decode(body))
         _, blank = REQUESTS[kind]
-        answer: Message | None = None
+        response: Message | None = None
         done = trio.Event()
 
         async def serve() -> None:
-            nonlocal answer
+            nonlocal response
             try:
-                answer = await self._serve(session.node_id, message) or blank(None)
+                response = await self._route_request(session.node_id, message) or blank(None)
             except Exception as exc:
-                answer = blank(Trouble.of(contained(exc, f"handling {kind.__name__}")))
+                response = blank(
+                    Trouble.from_error(to_novacron_error(exc, f"handling {kind.__name__}"))
+                )
             finally:
                 done.set()
 
@@ -68,25 +70,29 @@ class Handlers:
         with contextlib.suppress(StoppingError):
             self._context.start(serve)
             await done.wait()
-        return self._context.bodies.encode(session, pack(answer or blank(Trouble.of(stopping()))))
+        return self._context.bodies.encode(
+            session, pack(response or blank(Trouble.from_error(stopping_error())))
+        )
 
-    async def _serve(self, peer: str, message: Any) -> Message | None:
+    async def _route_request(self, peer: str, message: Any) -> Message | None:
         match message:
             case Begin():
-                return await self._begin(self._link(peer, message.link), message)
+                return await self._handle_begin(self._require_link(peer, message.link), message)
             case Pull():
-                await self._pull(peer, message)
+                await self._handle_pull(peer, message)
             case OpenStream():
-                await self._streams.accept(self._link(peer, message.link), message)
+                await self._streams.accept(self._require_link(peer, message.link), message)
             case Control():
-                outgoing = self._registry.of_peer(Outgoing, peer, message.transfer)
+                outgoing = self._registry.get_for_peer(Outgoing, peer, message.transfer)
                 # Not awaited: it ends with a request to the node waiting for this response.
                 self._context.start(outgoing.control, message.action, message.limit_bps)
             case _:
-                return await self._registry.of_peer(Incoming, peer, message.transfer).serve(message)
+                return await self._registry.get_for_peer(Incoming, peer, message.transfer).serve(
+                    message
+                )
         return None
 
-    def _link(self, peer: str, id: bytes) -> Link:
+    def _require_link(self, peer: str, id: bytes) -> Link:
         link = self._context.links.find(id)
         if link is None or link.peer != peer:
             raise LinkLostError(
@@ -94,8 +100,8 @@ class Handlers:
             )
         return link
 
-    async def _begin(self, link: Link, message: Begin) -> Message:
-        incoming = self._admit(link.peer, message)
+    async def _handle_begin(self, link: Link, message: Begin) -> Message:
+        incoming = self._admit_transfer(link.peer, message)
         try:
             return await incoming.begin(link, message)
         except Exception as exc:
@@ -104,10 +110,10 @@ class Handlers:
                 with contextlib.suppress(OSError):
                     await trio.to_thread.run_sync(self._context.incoming.remove, incoming.record.id)
             elif incoming.link is None:
-                incoming.change("waiting", str(exc))
+                incoming.set_state("waiting", str(exc))
             raise
 
-    def _admit(self, peer: str, message: Begin) -> Incoming:
+    def _admit_transfer(self, peer: str, message: Begin) -> Incoming:
         found = self._registry.claim(Incoming, peer, message.transfer)
         if message.expected is not None:
             if not isinstance(found, Pulled) or message.expected != message.transfer:
@@ -117,7 +123,7 @@ class Handlers:
             raise TransferRefusedError("the transfer id is in use by a pull at the receiver")
         if found is not None and found.state != "failed":
             return found
-        self._check_room()
+        self._check_transfer_limit()
         options = TransferOptions(
             [], message.path, overwrite=message.overwrite, on_change=message.on_change
         )
@@ -128,10 +134,10 @@ class Handlers:
             record = record._replace(prefix=found.record.prefix, again=True)
         incoming = Incoming(self._context, record)
         self._registry.add(incoming)
-        incoming.change("connecting")  # it counts as running from now on
+        incoming.set_state("connecting")  # it counts as running from now on
         return incoming
 
-    def _check_room(self) -> None:
+    def _check_transfer_limit(self) -> None:
         incoming = [each for each in self._registry.all(Incoming) if not each.ended]
         running = sum(each.state != "waiting" for each in incoming)
         if running >= self._context.settings.max_transfers:
@@ -147,7 +153,7 @@ class Handlers:
                 remedy="cancel abandoned transfers at the receiver",
             )
 
-    async def _pull(self, peer: str, message: Pull) -> None:
+    async def _handle_pull(self, peer: str, message: Pull) -> None:
         found = self._registry.claim(Outgoing, peer, message.transfer)
         if found is not None:
             if found.ending:

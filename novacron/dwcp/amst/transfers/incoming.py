@@ -11,7 +11,7 @@ from typing import ClassVar, Final
 import trio
 
 from novacron.dwcp.amst.transfers import targets
-from novacron.dwcp.amst.transfers.client import GOODBYE_TIMEOUT, error_of
+from novacron.dwcp.amst.transfers.client import END_TIMEOUT_SECONDS, to_exception
 from novacron.dwcp.amst.transfers.context import Context
 from novacron.dwcp.amst.transfers.messages import (
     Begin,
@@ -22,11 +22,11 @@ from novacron.dwcp.amst.transfers.messages import (
     Pause,
     Pull,
     Skipped,
-    shortened,
+    truncate_utf8,
 )
 from novacron.dwcp.amst.transfers.options import MAX_PATH_BYTES, PRIORITIES, priority_at
-from novacron.dwcp.amst.transfers.paths import Confinement, Place
-from novacron.dwcp.amst.transfers.reception import Reception
+from novacron.dwcp.amst.transfers.paths import Confinement, PathHandle
+from novacron.dwcp.amst.transfers.reception import ReceiveAttempt
 from novacron.dwcp.amst.transfers.store import Ledger, TransferRecord, saving_state
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import (
@@ -34,16 +34,16 @@ from novacron.dwcp.errors import (
     LinkLostError,
     TransferCancelledError,
     TransferRefusedError,
-    contained,
+    to_novacron_error,
 )
 from novacron.dwcp.link import Link
 from novacron.dwcp.messages import Message
 from novacron.errors import NovaCronError
 from novacron.retry import Backoff
 
-DEADLINE_GRACE: Final = 5.0
+DEADLINE_GRACE_SECONDS: Final = 5.0
 """How long a pull waits past its deadline for the sender to report the timeout."""
-_FIRST_MAX_PATHS: Final = 64
+_LEGACY_MAX_PATHS: Final = 64
 
 
 class Incoming(Transfer):
@@ -57,10 +57,10 @@ class Incoming(Transfer):
         self._confinement = Confinement([record.root]) if record.root else context.confinement
         self._lock = trio.Lock()
         """Held while an attempt, or the transfer, begins or ends."""
-        self._reception: Reception | None = None
+        self._reception: ReceiveAttempt | None = None
 
     @property
-    def reception(self) -> Reception:
+    def reception(self) -> ReceiveAttempt:
         """The running attempt; raises LinkLostError if there is none, so the sender retries."""
         if self._reception is None or self.ended:
             raise LinkLostError("the transfer was interrupted at the receiver", why=self.why)
@@ -71,12 +71,12 @@ class Incoming(Transfer):
         match message:
             case End():
                 async with self._lock:
-                    await self._end(message)
+                    await self._handle_end(message)
             case Skipped():
                 self.counters.files_skipped, self.skipped = message.total, message.first
             case Pause():
                 if self.link is not None:
-                    self.change("paused" if message.paused else "moving")
+                    self.set_state("paused" if message.paused else "moving")
             case _:
                 return await self.reception.serve(message)
         return None
@@ -96,16 +96,16 @@ class Incoming(Transfer):
             # Decide once, so a retry does not nest inside a directory the first attempt created.
             self.record = self.record._replace(prefix=place.name)
             self.destination = place.path
-            self._reception = Reception(self, link, place, ledger)
+            self._reception = ReceiveAttempt(self, link, place, ledger)
             resumed, self.resumed = self.resumed, True
-            self.use_link(link)
-            self.change("moving")
+            self.attach_link(link)
+            self.set_state("moving")
             await self.save()
-            self.context.start(self._watch, link, self._reception)
+            self.context.start(self._watch_link, link, self._reception)
             self.log_event(logging.INFO, "resumed" if resumed else "started")
-            return Begun(None, "crc32", resumed, shortened(place.path, MAX_PATH_BYTES))
+            return Begun(None, "crc32", resumed, truncate_utf8(place.path, MAX_PATH_BYTES))
 
-    def _open_destination(self) -> tuple[Place, Ledger]:
+    def _open_destination(self) -> tuple[PathHandle, Ledger]:
         """Open the destination and the transfer's ledger. Blocks."""
         record, path = self.record, self.options.path
         into = record.into if record.prefix is None else not record.prefix
@@ -121,18 +121,18 @@ class Incoming(Transfer):
             place.close()
             raise
 
-    async def _watch(self, link: Link, reception: Reception) -> None:
+    async def _watch_link(self, link: Link, reception: ReceiveAttempt) -> None:
         reason = await link.wait_ended()
         async with self._lock:
             if reception is self._reception and not self.ended:
                 await self._close_attempt()
-                self.change("waiting", str(reason))
+                self.set_state("waiting", str(reason))
 
     async def suspend(self, why: str) -> None:
         """End the attempt, keeping what has arrived."""
         async with self._lock:
             await self._close_attempt()
-            self.change("waiting", why)
+            self.set_state("waiting", why)
 
     async def checkpoint(self) -> None:
         async with self._lock:
@@ -143,14 +143,14 @@ class Incoming(Transfer):
         request = Control(self.id, action, limit_bps)
         if action != "cancel":
             if not self.ended:
-                await self.client.ask(request, Outcome, within=30)
+                await self.client.request(request, Outcome, within=30)
             if action == "limit":
                 self.options = self.options._replace(limit_bps=limit_bps)
             return
         if not self.ended:
             with contextlib.suppress(NovaCronError):
-                await self.client.ask(request, Outcome, within=GOODBYE_TIMEOUT)
-                with trio.move_on_after(GOODBYE_TIMEOUT):
+                await self.client.request(request, Outcome, within=END_TIMEOUT_SECONDS)
+                with trio.move_on_after(END_TIMEOUT_SECONDS):
                     await self.over.wait()
         async with self._lock:
             if self.state not in ("done", "cancelled"):
@@ -161,7 +161,7 @@ class Incoming(Transfer):
     async def expire(self) -> None:
         """Remove the partial files if not resumed within ``dwcp.amst.keep_partial``."""
         keep = self.context.settings.keep_partial
-        age = await trio.to_thread.run_sync(self.context.incoming.age, self.record.id)
+        age = await trio.to_thread.run_sync(self.context.incoming.age_seconds, self.record.id)
         async with self._lock:
             if self.link is None and age > keep:
                 await self._discard(keep_record=False)
@@ -177,21 +177,23 @@ class Incoming(Transfer):
 
     async def _close_attempt(self, *, record: bool = True) -> None:
         reception, self._reception = self._reception, None
-        self.leave_link()
+        self.detach_link()
         if reception is not None:
             await reception.close(record=record)
             if record and self.state != "finishing":  # if finishing, it is removed next
                 await self.save()
 
-    async def _end(self, message: End) -> None:
+    async def _handle_end(self, message: End) -> None:
         if message.state == "cancelled":
             await self._discard(keep_record=False)
             self.end("cancelled")
         elif message.state == "failed":
             gave_up = TransferRefusedError("the sender aborted the transfer")
-            await self._fail(error_of(message.trouble, self.peer) if message.trouble else gave_up)
+            await self._fail(
+                to_exception(message.trouble, self.peer) if message.trouble else gave_up
+            )
         elif not self.ended:
-            self.change("finishing")
+            self.set_state("finishing")
             try:
                 await self.reception.serve(message)
             except NovaCronError as exc:
@@ -215,18 +217,18 @@ class Incoming(Transfer):
             state="cancelled", why="cancelled on this node", finished_at=time.time()
         )
 
-        def work() -> None:
-            self._remove_parts()
+        def remove_state() -> None:
+            self._remove_partial_files()
             self.context.incoming.remove(record.id)
             if keep_record:
                 self.store.save(record)
 
         try:
-            await trio.to_thread.run_sync(work)
+            await trio.to_thread.run_sync(remove_state)
         except OSError as exc:
             self.log.warning("cannot remove %s: %s", self._directory, exc)
 
-    def _remove_parts(self) -> None:
+    def _remove_partial_files(self) -> None:
         prefix = self.record.prefix
         if not self._directory.is_dir() or prefix is None:
             return
@@ -235,7 +237,7 @@ class Incoming(Transfer):
                 for path in Ledger(self._directory).opened:
                     try:
                         with place.open_below(path) as below:
-                            targets.remove_part(below, self.id)
+                            targets.remove_partial_file(below, self.id)
                     except NovaCronError as exc:
                         self.log.warning("cannot remove a partial file: %s", exc)
         except NovaCronError as exc:
@@ -250,16 +252,16 @@ class Pulled(Incoming):
         error: NovaCronError = DeadlineError(
             "the transfer missed its deadline", remedy="request the transfer again"
         )
-        with trio.move_on_after(max(0.0, self.seconds_left + DEADLINE_GRACE)):
+        with trio.move_on_after(max(0.0, self.seconds_left + DEADLINE_GRACE_SECONDS)):
             try:
-                await self._ask_until_over()
+                await self._pull_until_done()
                 return
             except Exception as exc:
-                error = contained(exc, "the transfer")
+                error = to_novacron_error(exc, "the transfer")
         async with self._lock:
             await self._fail(error)
 
-    async def _ask_until_over(self) -> None:
+    async def _pull_until_done(self) -> None:
         backoff = Backoff(self.context.retry, random.random)
         interrupted_at, first = trio.current_time(), True
         while not self.ended:
@@ -269,19 +271,19 @@ class Pulled(Incoming):
                 continue
             now, why = trio.current_time(), ""
             try:
-                await self._ask(again=first)
+                await self._request_pull(again=first)
                 first = False
             except NovaCronError as exc:
                 if not exc.retryable or now - interrupted_at > self.context.settings.retry_for:
                     raise
                 why = str(exc)
             if self.link is None:
-                self.change("waiting" if why else "connecting", why)
+                self.set_state("waiting" if why else "connecting", why)
                 with trio.move_on_after(backoff.next_delay(now)):
                     while self.link is None and not self.ended:
                         await self._changes.park()
 
-    async def _ask(self, *, again: bool) -> None:
+    async def _request_pull(self, *, again: bool) -> None:
         options = self.options
         request = Pull(
             self.id,
@@ -294,12 +296,12 @@ class Pulled(Incoming):
             again,
         )
         try:
-            await self.client.ask(request, Outcome)
+            await self.client.request(request, Outcome)
         except TransferRefusedError as exc:
-            if len(options.paths) <= _FIRST_MAX_PATHS or exc.remedy:
+            if len(options.paths) <= _LEGACY_MAX_PATHS or exc.remedy:
                 raise
             raise TransferRefusedError(
                 exc.what,
                 why=exc.why,
-                remedy=f"a node of the first release accepts at most {_FIRST_MAX_PATHS} paths: request fewer, or their parent directory",
+                remedy=f"a node of the first release accepts at most {_LEGACY_MAX_PATHS} paths: request fewer, or their parent directory",
             ) from exc

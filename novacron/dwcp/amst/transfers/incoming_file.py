@@ -15,16 +15,16 @@ from novacron.dwcp import runs
 from novacron.dwcp.amst.transfers.journal import Journal, Subject, create_journal, open_journal
 from novacron.dwcp.amst.transfers.messages import HAVE_CHUNKS, Blocks, BlocksHeld, Entry, HavePage
 from novacron.dwcp.amst.transfers.store import journal_index, journal_path, saving_state
-from novacron.dwcp.amst.transfers.targets import PartFile, no_room
+from novacron.dwcp.amst.transfers.targets import PartFile, no_space_error
 from novacron.dwcp.amst.transfers.transfer import Transfer
-from novacron.dwcp.chunks import find_wrong_chunks, sample
+from novacron.dwcp.chunks import find_wrong_chunks, sample_chunks
 from novacron.dwcp.errors import (
     IntegrityError,
     JournalError,
     LinkLostError,
     MessageError,
     NoSpaceError,
-    contained,
+    to_novacron_error,
 )
 from novacron.dwcp.link import Base, Have, Link, Target, Transmission
 from novacron.dwcp.tree import compute_root
@@ -36,8 +36,8 @@ if TYPE_CHECKING:
 CHECKPOINT_SECONDS: Final = 1.0
 CHECKPOINT_BYTES: Final = 256 << 20
 """A crash loses at most one checkpoint interval or this many bytes."""
-_LOOK_SECONDS: Final = 0.1
-_ARRIVAL_TIMEOUT: Final = 60.0
+_POLL_INTERVAL_SECONDS: Final = 0.1
+_ARRIVAL_TIMEOUT_SECONDS: Final = 60.0
 """From the sender's commit request until the last chunk must be written."""
 
 
@@ -65,7 +65,7 @@ class IncomingFile:
         self.transmission: Transmission | None = None
         self.deduplicated = 0
         """Bytes of whole chunks copied from other files."""
-        self.located = ""
+        self.real_path = ""
         """The real path of the destination."""
         self._transfer = transfer
         self._overwrite = overwrite
@@ -83,7 +83,7 @@ class IncomingFile:
         return bytes(self.journal.bits if self.journal else runs.bitmap_bytes(self.chunks))
 
     @property
-    def held(self) -> int:
+    def held_chunks(self) -> int:
         return runs.count_set(self.journal.bits) if self.journal else 0
 
     @property
@@ -118,11 +118,11 @@ class IncomingFile:
         size, chunk_bytes, threads = (
             self.entry.size,
             self.entry.chunk_bytes,
-            self._transfer.context.checks,
+            self._transfer.context.verify_threads,
         )
         check = partial(find_wrong_chunks, self.part.descriptor, size, chunk_bytes)
-        held, leaves = list(runs.runs_of(self.bits, self.chunks)), self.journal.leaves
-        if await check(sample(held, size), leaves, threads):
+        held, leaves = list(runs.iter_runs(self.bits, self.chunks)), self.journal.leaves
+        if await check(sample_chunks(held, size), leaves, threads):
             self._transfer.log.warning(
                 "%s does not match its journal: verifying the whole file", self.part.path
             )
@@ -136,33 +136,33 @@ class IncomingFile:
         if journal is None or not wrong:
             return
 
-        def renew() -> None:
+        def rewrite_journal() -> None:
             journal.close()
-            bits = runs.difference(journal.bits, runs.bits_of(wrong, self.chunks))
+            bits = runs.difference(journal.bits, runs.bitmap_from_runs(wrong, self.chunks))
             self.journal = create_journal(self._journal_path, self.subject, bits, journal.leaves)
             # Only these: other chunks may hold deduplicated blocks.
             self.part.clear(wrong, self.entry.chunk_bytes)
 
-        await trio.to_thread.run_sync(renew)
+        await trio.to_thread.run_sync(rewrite_journal)
 
     def have_page(self, first: int) -> HavePage:
         last = min(self.chunks, first + HAVE_CHUNKS)
         if self.journal is None or first >= last:
             return HavePage(None)
-        rest = runs.difference(self.journal.bits, runs.bits_of([(0, first)], self.chunks))
-        found = list(runs.runs_of(rest, last))
+        rest = runs.difference(self.journal.bits, runs.bitmap_from_runs([(0, first)], self.chunks))
+        found = list(runs.iter_runs(rest, last))
         leaves = runs.pick_leaves(found, self.journal.leaves)
         return HavePage(None, runs.pack_runs(found), leaves, last if last < self.chunks else 0)
 
-    async def take_blocks(self, message: Blocks) -> BlocksHeld:
+    async def handle_blocks(self, message: Blocks) -> BlocksHeld:
         """Copy the offered blocks that exist locally, and report which ones were found."""
         if self.copier is None or self.transmission is not None:
             raise MessageError("the peer offered blocks that were not requested")
-        held = await self.copier.take(message)
+        held = await self.copier.copy_page(message)
         await self._check_reserve()
         return BlocksHeld(None, held)
 
-    def record(self, bits: bytes, leaves: Callable[[int, int], array[int]]) -> None:
+    def journal_chunks(self, bits: bytes, leaves: Callable[[int, int], array[int]]) -> None:
         """Sync the chunks in *bits*, then journal them. Blocks; raises TargetWriteError."""
         with saving_state(self._journal_path.parent):
             if self.journal is None:
@@ -188,31 +188,35 @@ class IncomingFile:
             entry.generation,
             Target(entry.size, self.part.descriptor, sparse=True, base=base),
             chunk_bytes=entry.chunk_bytes,
-            have=Have(self.bits, self.journal.leaves[:]) if self.journal and self.held else None,
+            have=Have(self.bits, self.journal.leaves[:])
+            if self.journal and self.held_chunks
+            else None,
         )
         transfer.counters.active[self.transmission] = entry.size
-        transfer.context.start(self._watch, self.transmission)
+        transfer.context.start(self._monitor_object, self.transmission)
 
-    async def _watch(self, transmission: Transmission) -> None:
+    async def _monitor_object(self, transmission: Transmission) -> None:
         try:
             with self._watching:
                 async with trio.open_nursery() as nursery:
                     if self.chunks > 1:
-                        nursery.start_soon(self._keep_journal, transmission)
-                        nursery.start_soon(self._keep_reserve, transmission)
+                        nursery.start_soon(self._checkpoint_loop, transmission)
+                        nursery.start_soon(self._enforce_reserve, transmission)
                     try:
                         await transmission.wait()
                     except Exception as exc:
-                        self._failure = self._failure or contained(exc, f"receiving {self.path!r}")
+                        self._failure = self._failure or to_novacron_error(
+                            exc, f"receiving {self.path!r}"
+                        )
                     nursery.cancel_scope.cancel()
         finally:
             self._settled.set()
 
-    async def _keep_journal(self, transmission: Transmission) -> None:
+    async def _checkpoint_loop(self, transmission: Transmission) -> None:
         recorded_at = trio.current_time()
         recorded = transmission.progress()
         while True:
-            await trio.sleep(_LOOK_SECONDS)
+            await trio.sleep(_POLL_INTERVAL_SECONDS)
             now, progress = trio.current_time(), transmission.progress()
             if progress.done_chunks == recorded.done_chunks:
                 continue
@@ -228,7 +232,7 @@ class IncomingFile:
         known, bits = self.bits, transmission.bitmap()
         if len(bits) != len(known):
             return False  # the link was closed, and its objects with it
-        new = list(runs.runs_of(runs.difference(bits, known), self.chunks))
+        new = list(runs.iter_runs(runs.difference(bits, known), self.chunks))
         # Fetched here and not in the thread, since the object may be closed meanwhile.
         pieces = [transmission.leaves(first, count) for first, count in new]
 
@@ -239,13 +243,13 @@ class IncomingFile:
 
         try:
             if new:
-                await trio.to_thread.run_sync(self.record, bits, leaves)
+                await trio.to_thread.run_sync(self.journal_chunks, bits, leaves)
         except NovaCronError as exc:
             self._transfer.log.warning("stopped journalling %s: %s", self.part.path, exc)
             return False
         return True
 
-    async def _keep_reserve(self, transmission: Transmission) -> None:
+    async def _enforce_reserve(self, transmission: Transmission) -> None:
         """Abort the object before it eats into the node's reserved disk space.
 
         An initial check is not enough: a sparse file's need is unknown, and others write too.
@@ -253,7 +257,7 @@ class IncomingFile:
         done = 0
         try:
             while True:
-                await trio.sleep(_LOOK_SECONDS)
+                await trio.sleep(_POLL_INTERVAL_SECONDS)
                 if done != (done := transmission.progress().done_bytes):
                     await self._check_reserve()
         except NoSpaceError as exc:
@@ -262,27 +266,30 @@ class IncomingFile:
             await transmission.aclose()
 
     async def _check_reserve(self) -> None:
-        free, kept = await trio.to_thread.run_sync(self._room)
-        if kept and free <= kept:  # on a disk without a reserve, the write itself fails
-            raise no_room(
-                self.part.path, f"the file is {self.entry.size} bytes including holes", free, kept
+        free, reserved = await trio.to_thread.run_sync(self._free_and_reserved)
+        if reserved and free <= reserved:  # on a disk without a reserve, the write itself fails
+            raise no_space_error(
+                self.part.path,
+                f"the file is {self.entry.size} bytes including holes",
+                free,
+                reserved,
             )
 
-    def _room(self) -> tuple[int, int]:
+    def _free_and_reserved(self) -> tuple[int, int]:
         try:
-            return self._transfer.context.reserve.room_at(self.part.descriptor)
+            return self._transfer.context.reserve.free_and_reserved(self.part.descriptor)
         except OSError:
             return 1, 0
 
-    def _give_back(self) -> None:
+    def _release_space(self) -> None:
         """Empty the partial file if its disk is full, to release the space. Blocks."""
-        free, kept = self._room()
-        if free <= kept and self.entry.size:
+        free, reserved = self._free_and_reserved()
+        if free <= reserved and self.entry.size:
             self._transfer.log.warning(
                 "emptying the partial file of %s: the disk is full", self.part.path
             )
             with contextlib.suppress(NovaCronError):
-                self.part.empty()
+                self.part.discard_data()
             self.remove_journal()
 
     # Completion ------------------------------------------------------------------------------
@@ -306,20 +313,24 @@ class IncomingFile:
             if (transmission := self.transmission) is not None:
                 self._watching.cancel()
                 await self._settled.wait()
-                if record and self.chunks > 1 and self.held < transmission.progress().done_chunks:
+                if (
+                    record
+                    and self.chunks > 1
+                    and self.held_chunks < transmission.progress().done_chunks
+                ):
                     await self._checkpoint(transmission)
                 await transmission.aclose()
             if record:
-                await trio.to_thread.run_sync(self._give_back)
+                await trio.to_thread.run_sync(self._release_space)
 
     async def verify(self, root: bytes) -> None:
         """Wait for the last chunk; raise IntegrityError unless the tree hash equals *root*."""
-        with trio.move_on_after(_ARRIVAL_TIMEOUT):
+        with trio.move_on_after(_ARRIVAL_TIMEOUT_SECONDS):
             await self._settled.wait()
         if not self._settled.is_set():
             raise LinkLostError(
                 f"timed out receiving {self.path}",
-                why=f"the file was still incomplete {_ARRIVAL_TIMEOUT:g} s after it was sent",
+                why=f"the file was still incomplete {_ARRIVAL_TIMEOUT_SECONDS:g} s after it was sent",
             )
         if self._failure is not None:
             raise self._failure
@@ -336,7 +347,7 @@ class IncomingFile:
     def commit(self) -> None:
         """Rename the file into place. Blocks; on error the partial file and journal remain."""
         with contextlib.suppress(OSError):
-            self.located = self.part.locate()
+            self.real_path = self.part.real_path()
         self.part.finish(self.entry.mode, self.entry.mtime_ns, overwrite=self._overwrite)
         self.remove_journal()
 

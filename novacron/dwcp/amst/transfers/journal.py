@@ -39,7 +39,7 @@ _PREFIX = Struct("!II")
 _CHECK = Struct("!I")
 _RECORD_CHUNKS: Final = 65536
 """The maximum per record, which bounds a reader's memory."""
-_MAX_BODY: Final = _RECORD_CHUNKS * (4 + 20)
+_MAX_BODY_BYTES: Final = _RECORD_CHUNKS * (4 + 20)
 """Per chunk: one checksum and, at worst, a run of two ten-byte numbers."""
 
 
@@ -59,7 +59,7 @@ class Subject(Record):
     def chunks(self) -> int:
         return -(-self.size // self.chunk_bytes)
 
-    def packed(self) -> bytes:
+    def packed_runs(self) -> bytes:
         return _HEAD.pack(
             _MAGIC, self.transfer, self.position, self.size, self.chunk_bytes, self.identity
         )
@@ -74,8 +74,8 @@ class Journal(Descriptor):
         self.bits = bytearray(runs.bitmap_bytes(subject.chunks))
         self.leaves = array("I", bytes(4)) * subject.chunks
         super().__init__(descriptor)
-        self._check = crc32(subject.packed())
-        self._head = subject.packed() + _CHECK.pack(self._check)
+        self._check = crc32(subject.packed_runs())
+        self._head = subject.packed_runs() + _CHECK.pack(self._check)
         self._end = len(self._head)
         self._failed = False
 
@@ -92,16 +92,16 @@ class Journal(Descriptor):
         """
         if self._failed:
             raise OSError(errno.EIO, "an earlier sync of this journal failed", str(self.path))
-        new = list(runs.runs_of(runs.difference(bits, self.bits), self.subject.chunks))
+        new = list(runs.iter_runs(runs.difference(bits, self.bits), self.subject.chunks))
         records = []
         check = self._check
-        for part in _parts(new):
+        for part in _split_into_records(new):
             values = [leaves(first, count) for first, count in part]
             for (first, count), piece in zip(part, values, strict=True):
                 if len(piece) != count:
                     raise ValueError(f"got {len(piece)} checksums for {count} chunks")
                 self.leaves[first : first + count] = piece
-            record, check = _pack(part, values, check)
+            record, check = _pack_record(part, values, check)
             records.append(record)
         if not records:
             return 0
@@ -123,7 +123,7 @@ class Journal(Descriptor):
         self._check = check
         return sum(runs.set_run(self.bits, first, count) for first, count in new)
 
-    def _read(self) -> None:
+    def _read_records(self) -> None:
         """Read journal records up to the first corrupt one."""
         with open(self.descriptor, "rb", closefd=False) as file:
             if file.read(len(self._head)) != self._head:
@@ -135,18 +135,18 @@ class Journal(Descriptor):
                 if len(prefix) < _PREFIX.size + _CHECK.size:
                     return
                 size, runs_size = _PREFIX.unpack_from(prefix)
-                if not runs_size < size <= _MAX_BODY:
+                if not runs_size < size <= _MAX_BODY_BYTES:
                     return
                 body = file.read(size)
                 check = crc32(body, crc32(prefix[: _PREFIX.size], self._check))
                 if len(body) != size or _CHECK.unpack_from(prefix, _PREFIX.size) != (check,):
                     return
-                if not self._take_body(memoryview(body), runs_size):
+                if not self._apply_record(memoryview(body), runs_size):
                     return
                 self._end += len(prefix) + size
                 self._check = check
 
-    def _take_body(self, body: memoryview, runs_size: int) -> bool:
+    def _apply_record(self, body: memoryview, runs_size: int) -> bool:
         try:
             part = list(runs.unpack_runs(body[:runs_size], self.subject.chunks))
             # Validate the size before allocating.
@@ -195,7 +195,7 @@ def open_journal(path: Path, subject: Subject) -> Journal:
     descriptor = os.open(path, os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
     journal = Journal(path, subject, descriptor)
     try:
-        journal._read()
+        journal._read_records()
         # Otherwise a shorter new record could be followed by stale bytes.
         os.ftruncate(descriptor, journal._end)
     except BaseException:
@@ -204,7 +204,7 @@ def open_journal(path: Path, subject: Subject) -> Journal:
     return journal
 
 
-def _parts(new: list[runs.Run]) -> list[list[runs.Run]]:
+def _split_into_records(new: list[runs.Run]) -> list[list[runs.Run]]:
     """Split runs of chunks into record-sized groups."""
     parts: list[list[runs.Run]] = []
     room = 0
@@ -219,7 +219,7 @@ def _parts(new: list[runs.Run]) -> list[list[runs.Run]]:
     return parts
 
 
-def _pack(part: list[runs.Run], values: list[array[int]], check: int) -> tuple[bytes, int]:
+def _pack_record(part: list[runs.Run], values: list[array[int]], check: int) -> tuple[bytes, int]:
     packed_runs = runs.pack_runs(part)
     body = packed_runs + b"".join(runs.pack_leaves(leaves) for leaves in values)
     prefix = _PREFIX.pack(len(body), len(packed_runs))

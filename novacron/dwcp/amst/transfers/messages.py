@@ -38,7 +38,7 @@ MAX_RUNS_BYTES: Final = 192 * 1024
 WANTED: Final = ("wanted", "blocks")
 """States of an entry that is to be sent."""
 NO_SCHEME: Final = 0
-_CHUNK_STEP: Final = 4096
+_CHUNK_STEP_BYTES: Final = 4096
 
 
 class Checked(Message):
@@ -69,17 +69,19 @@ class Checked(Message):
         return super()._read(values)
 
 
-def shortened(value: str, max_bytes: int) -> str:
+def truncate_utf8(value: str, max_bytes: int) -> str:
     return value.encode("utf-8", "replace")[:max_bytes].decode("utf-8", "ignore")
 
 
-def _chunk_bytes(value: Any) -> str:
-    if type(value) is int and value in range(MIN_CHUNK_BYTES, MAX_CHUNK_BYTES + 1, _CHUNK_STEP):
+def _check_chunk_bytes(value: Any) -> str:
+    if type(value) is int and value in range(
+        MIN_CHUNK_BYTES, MAX_CHUNK_BYTES + 1, _CHUNK_STEP_BYTES
+    ):
         return ""
-    return f"must be {MIN_CHUNK_BYTES} to {MAX_CHUNK_BYTES}, a multiple of {_CHUNK_STEP}"
+    return f"must be {MIN_CHUNK_BYTES} to {MAX_CHUNK_BYTES}, a multiple of {_CHUNK_STEP_BYTES}"
 
 
-def _tenant(value: Any) -> str:
+def _check_tenant(value: Any) -> str:
     valid = type(value) is str and re.fullmatch(TENANT_PATTERN, value)
     return "" if valid else "must be 1 to 64 letters, digits, dots, dashes and underscores"
 
@@ -110,9 +112,9 @@ class Trouble(Checked):
     key: Annotated[str, text(128)]
 
     @classmethod
-    def of(cls, exc: NovaCronError) -> Self:
-        what, remedy = shortened(exc.what, 1024), shortened(exc.remedy, 1024)
-        return cls(exc.code[:64], what, shortened(exc.why, 4096), remedy, exc.key[:128])
+    def from_error(cls, exc: NovaCronError) -> Self:
+        what, remedy = truncate_utf8(exc.what, 1024), truncate_utf8(exc.remedy, 1024)
+        return cls(exc.code[:64], what, truncate_utf8(exc.why, 4096), remedy, exc.key[:128])
 
 
 _Trouble = Annotated[Trouble | None, optional(nested(Trouble))]
@@ -155,7 +157,7 @@ class AskDedup(Checked):
     chunking scheme, 0 for none. ``min_bytes``: smaller files are not deduplicated."""
 
     transfer: _Id
-    tenant: Annotated[str, _tenant]
+    tenant: Annotated[str, _check_tenant]
     policy: _Policy
     scheme: _Index
     min_bytes: _Size
@@ -182,7 +184,7 @@ class Entry(Checked):
     mode: Annotated[int, integer(0, 0o7777)]
     mtime_ns: Annotated[int, integer(-(1 << 63), (1 << 63) - 1)]
     sparse: _Flag
-    chunk_bytes: Annotated[int, _chunk_bytes]
+    chunk_bytes: Annotated[int, _check_chunk_bytes]
     identity: _Hash
 
 

@@ -10,7 +10,11 @@ from typing import ClassVar
 import trio
 
 from novacron.dwcp.amst.transfers.attempt import Attempt, open_sources
-from novacron.dwcp.amst.transfers.client import GOODBYE_TIMEOUT, SYNC_TIMEOUT, UnknownRequestError
+from novacron.dwcp.amst.transfers.client import (
+    END_TIMEOUT_SECONDS,
+    SYNC_TIMEOUT_SECONDS,
+    UnknownRequestError,
+)
 from novacron.dwcp.amst.transfers.context import Context
 from novacron.dwcp.amst.transfers.messages import (
     NO_SCHEME,
@@ -25,8 +29,8 @@ from novacron.dwcp.amst.transfers.messages import (
     Trouble,
 )
 from novacron.dwcp.amst.transfers.options import PRIORITIES
-from novacron.dwcp.amst.transfers.outgoing_file import Terms, Throttle
-from novacron.dwcp.amst.transfers.sources import name_of
+from novacron.dwcp.amst.transfers.outgoing_file import AttemptParams, Throttle
+from novacron.dwcp.amst.transfers.sources import source_name
 from novacron.dwcp.amst.transfers.store import TransferRecord
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import (
@@ -34,7 +38,7 @@ from novacron.dwcp.errors import (
     MessageError,
     PeerUnreachableError,
     TransferUnknownError,
-    contained,
+    to_novacron_error,
 )
 from novacron.dwcp.hde.blocks.core import SCHEME
 from novacron.dwcp.link import Link
@@ -62,7 +66,7 @@ class Outgoing(Transfer):
                 async with self.context.senders:
                     await self._retry_until_done()
             except Exception as exc:
-                error = contained(exc, "the transfer")
+                error = to_novacron_error(exc, "the transfer")
         if timed.cancelled_caught:
             error = DeadlineError(
                 "the transfer missed its deadline",
@@ -74,7 +78,9 @@ class Outgoing(Transfer):
         if state == "cancelled":
             await self.save_cancellation()
         if state != "done":
-            await self._notify_peer(End(self.id, state, Trouble.of(error) if error else None))
+            await self._notify_peer(
+                End(self.id, state, Trouble.from_error(error) if error else None)
+            )
         self.end(state, error)
         await self.save()
 
@@ -83,14 +89,14 @@ class Outgoing(Transfer):
         interrupted_at: float | None = None
         while True:
             if self.record.paused:
-                self.change("paused")
+                self.set_state("paused")
                 await self.throttle.wait_unpaused()
             before = counters.progress().moved_bytes + counters.files_done
             try:
                 if not self._all_sent:
-                    await self._attempt()
+                    await self._run_attempt()
                 self._all_sent = True
-                await self._finish()
+                await self._send_end()
                 return
             except NovaCronError as exc:
                 if not exc.retryable:
@@ -109,27 +115,27 @@ class Outgoing(Transfer):
                         key="dwcp.amst.retry_for",
                     ) from exc
                 if not self.record.paused:
-                    self.change("waiting", str(exc))
+                    self.set_state("waiting", str(exc))
                 await self.save()
                 await trio.sleep(backoff.next_delay(now))
 
-    async def _attempt(self) -> None:
-        self.change("connecting")
+    async def _run_attempt(self) -> None:
+        self.set_state("connecting")
         try:
             async with open_sources(self) as sources:
-                link = await self._link()
-                await self._begin(link)
-                dedup = await self._agree_on_dedup()
-                self.use_link(link)
-                self.change("paused" if self.record.paused else "moving")
+                link = await self._get_link()
+                await self._send_begin(link)
+                dedup = await self._negotiate_dedup()
+                self.attach_link(link)
+                self.set_state("paused" if self.record.paused else "moving")
                 await self.save()
                 chunk_bytes = min(self.record.chunk_bytes, link.max_chunk_bytes)
-                terms = Terms(link, next(self._generations), chunk_bytes, dedup)
+                terms = AttemptParams(link, next(self._generations), chunk_bytes, dedup)
                 await Attempt(self, self.throttle, terms, sources).run()
         finally:
-            self.leave_link()
+            self.detach_link()
 
-    async def _link(self) -> Link:
+    async def _get_link(self) -> Link:
         try:
             return await self.context.links.link_to(self.peer)
         except NetworkError as exc:
@@ -138,56 +144,60 @@ class Outgoing(Transfer):
                 f"cannot reach node {self.peer}", why=str(exc), remedy=exc.remedy, key=exc.key
             ) from exc
 
-    async def _begin(self, link: Link) -> None:
+    async def _send_begin(self, link: Link) -> None:
         options = self.options
         if self._end_previous:
             # A receiver that missed the failure of the previous request would keep its options.
-            await self.client.tell(End(self.id, "failed", None))
+            await self.client.request_raw(End(self.id, "failed", None))
             self._end_previous = False
         begin = Begin(
             self.id,
             link.link_id,
             options.path,
             # A source without a name of its own cannot be renamed, only put into a directory.
-            options.into_directory or not name_of(options.paths[0]),
+            options.into_directory or not source_name(options.paths[0]),
             options.overwrite,
             options.on_change,
             PRIORITIES.index(options.priority),
             self.id if self.record.pulled else None,
         )
-        self.destination = (await self.client.ask(begin, Begun)).destination or options.path
+        self.destination = (await self.client.request(begin, Begun)).destination or options.path
 
-    async def _agree_on_dedup(self) -> str:
+    async def _negotiate_dedup(self) -> str:
         """Send the tenant to the receiver and return the negotiated deduplication policy."""
         options, settings = self.options, self.context.blocks.settings
         policy, tenant = options.dedup or settings.dedup, options.tenant or settings.tenant
         # A pulling node cannot override this node's "never".
         usable = self.context.blocks.cut is not None and policy != "never"
         # On one host, copying is faster than hashing unless an old version may exist.
-        near = self.client.on_this_host() and not options.overwrite
-        if not usable or (policy == "auto" and near):
+        same_host = self.client.is_same_host() and not options.overwrite
+        if not usable or (policy == "auto" and same_host):
             policy = "never"
         if policy == "never" and not self.record.pulled and tenant == settings.tenant:
             return "never"  # the receiver's default
         scheme = SCHEME.number if usable else NO_SCHEME
         try:
             request = AskDedup(self.id, tenant, policy, scheme, settings.dedup_min_bytes)
-            answer = await self.client.ask(request, Dedup)
+            response = await self.client.request(request, Dedup)
         except UnknownRequestError:
             return "never"
-        if answer.scheme not in (NO_SCHEME, scheme):
+        if response.scheme not in (NO_SCHEME, scheme):
             raise MessageError("the receiver chose a chunking scheme that was not offered")
-        return "never" if answer.scheme == NO_SCHEME else answer.policy
+        return "never" if response.scheme == NO_SCHEME else response.policy
 
-    async def _finish(self) -> None:
-        self.change("finishing")
+    async def _send_end(self) -> None:
+        self.set_state("finishing")
         # Save first, so that a crash does not re-offer everything to a finished receiver.
         await self.save()
         if self.counters.files_skipped:
             with contextlib.suppress(UnknownRequestError):
-                await self.client.tell(Skipped(self.id, self.counters.files_skipped, self.skipped))
+                await self.client.request_raw(
+                    Skipped(self.id, self.counters.files_skipped, self.skipped)
+                )
         try:
-            await self.client.ask(End(self.id, "done", None), Outcome, within=SYNC_TIMEOUT)
+            await self.client.request(
+                End(self.id, "done", None), Outcome, within=SYNC_TIMEOUT_SECONDS
+            )
         except TransferUnknownError:
             return  # the receiver finished and has since restarted
         except PeerUnreachableError:
@@ -196,21 +206,21 @@ class Outgoing(Transfer):
             self._all_sent = False  # it has ended the attempt, and needs the entries again
             raise
 
-    async def _notify_peer(self, message: End | Pause, within: float = GOODBYE_TIMEOUT) -> None:
+    async def _notify_peer(self, message: End | Pause, within: float = END_TIMEOUT_SECONDS) -> None:
         with contextlib.suppress(NovaCronError), trio.move_on_after(within):
-            await self.client.tell(message)
+            await self.client.request_raw(message)
 
     async def control(self, action: str, limit_bps: int = 0) -> None:
         if action == "limit":
             self.options = self.options._replace(limit_bps=limit_bps)
-            self.throttle.share()
+            self.throttle.distribute_limit()
             await self.save()
         elif action == "cancel":
             await self._cancel()
         elif not self.ended and (paused := action == "pause") != self.record.paused:
             self.record = self.record._replace(paused=paused)
             self.throttle.pause(paused)
-            self.change("paused" if paused else "waiting" if self.link is None else "moving")
+            self.set_state("paused" if paused else "waiting" if self.link is None else "moving")
             await self.save()
             if self.link is not None:
                 await self._notify_peer(Pause(self.id, self.record.paused), within=5)

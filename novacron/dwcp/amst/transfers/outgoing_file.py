@@ -25,11 +25,18 @@ from novacron.dwcp.amst.transfers.sources import SourceFile
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.chunks import find_wrong_chunks, take
 from novacron.dwcp.errors import MessageError, SourceChangedError, SourceReadError
-from novacron.dwcp.hde.blocks.core import MAX_BLOCKS, SCHEME, Block, Range, Tally, pack_places
-from novacron.dwcp.hde.blocks.cutting import BATCH_BLOCKS, Checksums, blocks_of
-from novacron.dwcp.hde.choice import chosen
+from novacron.dwcp.hde.blocks.chunking import BATCH_BLOCKS, Checksums, iter_blocks
+from novacron.dwcp.hde.blocks.core import (
+    MAX_BLOCKS,
+    SCHEME,
+    Block,
+    MatchSummary,
+    Range,
+    pack_places,
+)
+from novacron.dwcp.hde.choice import parse_coding
 from novacron.dwcp.link import Base, Have, Link, Source, chunk_count
-from novacron.dwcp.rates import shares
+from novacron.dwcp.rates import split_limit
 from novacron.dwcp.tree import compute_root
 from novacron.errors import NovaCronError
 from novacron.rates import Bucket
@@ -42,7 +49,7 @@ _GIVE_UP_BYTES: Final = 1 << 30
 match early, and hashing a whole image in vain takes minutes."""
 
 
-class Terms(Record):
+class AttemptParams(Record):
     """The parameters negotiated for one transfer attempt."""
 
     link: Link
@@ -57,27 +64,27 @@ class Throttle:
     def __init__(self, transfer: Transfer) -> None:
         self._transfer = transfer
         self._active = transfer.counters.active
-        self._held_bps = 0
+        self._cap_bps = 0
         self._bucket = Bucket(float(transfer.options.limit_bps), 0.0)
         self._resumed = trio.lowlevel.ParkingLot()
 
     @property
     def allowed_bps(self) -> int:
         """The effective rate limit in bytes per second; 0 for none."""
-        return min(filter(None, (self._transfer.options.limit_bps, self._held_bps)), default=0)
+        return min(filter(None, (self._transfer.options.limit_bps, self._cap_bps)), default=0)
 
-    def hold(self, bytes_per_second: int) -> None:
+    def set_cap(self, bytes_per_second: int) -> None:
         """Set a second rate limit, beside the operator's, to protect other traffic; 0 for none."""
-        self._held_bps = bytes_per_second
-        self.share()
+        self._cap_bps = bytes_per_second
+        self.distribute_limit()
 
-    def share(self) -> None:
+    def distribute_limit(self) -> None:
         """Divide the transfer's rate limit among its active objects."""
         large = [transmission for transmission, size in self._active.items() if size > SMALL_BYTES]
-        part = shares(self.allowed_bps, len(large), len(large) < len(self._active))
+        part = split_limit(self.allowed_bps, len(large), len(large) < len(self._active))
         for transmission in large:
             transmission.limit(part)
-        self._bucket.change(float(part), trio.current_time())
+        self._bucket.set_rate(float(part), trio.current_time())
 
     def pause(self, paused: bool) -> None:
         for transmission in self._active:
@@ -91,7 +98,7 @@ class Throttle:
     async def admit(self, size: int) -> None:
         """Wait until a file of *size* bytes may start."""
         if self.allowed_bps and size <= SMALL_BYTES:
-            self.share()
+            self.distribute_limit()
             await trio.sleep(self._bucket.take(size, trio.current_time()))
         await self.wait_unpaused()
 
@@ -101,7 +108,7 @@ class OutgoingFile:
     OSError; any other NovaCronError concerns the receiver or the link."""
 
     def __init__(
-        self, transfer: Transfer, throttle: Throttle, terms: Terms, file: SourceFile
+        self, transfer: Transfer, throttle: Throttle, terms: AttemptParams, file: SourceFile
     ) -> None:
         self._transfer = transfer
         self._throttle = throttle
@@ -116,7 +123,7 @@ class OutgoingFile:
 
     async def send(self, number: int, state: EntryState) -> bytes:
         """Send the file's missing chunks as object *number*; return its tree hash."""
-        deduplicated = await self._find_held(state)
+        deduplicated = await self._find_existing_data(state)
         self._transfer.counters.deduplicated += deduplicated
         try:
             leaves = await self._send_chunks(number) if self._entry.size else array("I")
@@ -134,7 +141,7 @@ class OutgoingFile:
             entry.size,
             self._file.descriptor,
             sparse=entry.sparse,
-            coding=chosen(transfer.options.codec, transfer.context.coding),
+            coding=parse_coding(transfer.options.codec, transfer.context.coding),
             base=Base(number, held=self._parts) if self._parts else None,
         )
         transmission = self._terms.link.send_object(
@@ -148,62 +155,63 @@ class OutgoingFile:
         transfer.counters.active[transmission] = entry.size
         try:
             if throttle.allowed_bps:
-                throttle.share()
+                throttle.distribute_limit()
             await transmission.wait()
-            transfer.counters.count_parts(sum(size for _, size in self._parts))
+            transfer.counters.count_partial_matches(sum(size for _, size in self._parts))
             return transmission.leaves(0, self._chunks)
         except SourceReadError:
             self._file.check_unchanged()  # report truncation as the cause
             raise
         finally:
             await transmission.aclose()
-            transfer.counters.absorb(transmission)
+            transfer.counters.retire_object(transmission)
             if throttle.allowed_bps:
-                throttle.share()
+                throttle.distribute_limit()
 
-    async def _find_held(self, state: EntryState) -> int:
+    async def _find_existing_data(self, state: EntryState) -> int:
         """Find the data that the receiver already has; return the whole-chunk bytes deduplicated."""
         if state.state == "wanted" and not state.held:
             return 0
         known = Checksums(self._entry.size, self._terms.chunk_bytes)
         if state.state == "wanted":
-            await self._compare(known)
+            await self._reconcile_chunks(known)
             return 0
         if self._terms.dedup == "never":
             raise MessageError("the receiver requested blocks although deduplication is off")
         tally = await self._offer_blocks(known)
-        claimed = await self._compare(known)
+        claimed = await self._reconcile_chunks(known)
         if "delta" in self._terms.link.codecs:
             self._parts = tally.ranges(claimed)
         return tally.whole_bytes(self._have.bits) if self._have is not None else 0
 
-    async def _offer_blocks(self, known: Checksums) -> Tally:
+    async def _offer_blocks(self, known: Checksums) -> MatchSummary:
         """Send the hashes of the file's blocks page by page, adding chunk checksums to *known*."""
         entry, transfer, library = self._entry, self._transfer, self._transfer.context.blocks
         assert library.cut is not None
-        blocks = blocks_of(self._file.descriptor, entry.size, library.cut, checksums=known)
-        tally = Tally(entry.size, self._terms.chunk_bytes)
+        blocks = iter_blocks(self._file.descriptor, entry.size, library.cut, checksums=known)
+        tally = MatchSummary(entry.size, self._terms.chunk_bytes)
 
         async def offer(page: list[Block], begin: int, end: int, last: bool) -> None:
             places, digests = pack_places(page, begin), b"".join(digest for _, _, digest in page)
             message = Blocks(transfer.id, entry.position, begin, end, places, digests, last)
             # For the first page, the receiver first indexes its basis file.
             read = MAX_BLOCKS * SCHEME.maximum if begin else 2 * entry.size
-            answer = await transfer.client.ask(message, BlocksHeld, disk_bytes=read)
-            if len(answer.held) != runs.bitmap_bytes(len(page)):
+            response = await transfer.client.request(message, BlocksHeld, disk_bytes=read)
+            if len(response.held) != runs.bitmap_bytes(len(page)):
                 raise MessageError("the receiver's block bitmap does not match the offered blocks")
-            tally.add(page, answer.held)
+            tally.add(page, response.held)
 
         page: list[Block] = []
-        await self._cut_page(blocks, page)
+        await self._read_block_page(blocks, page)
         begin = 0
         while len(page) == MAX_BLOCKS:
             await self._throttle.wait_unpaused()
             end = sum(page[-1][:2])
             following: list[Block] = []
             # Chunk the next page while the receiver searches.
-            await _together(
-                partial(offer, page, begin, end, False), partial(self._cut_page, blocks, following)
+            await _run_concurrently(
+                partial(offer, page, begin, end, False),
+                partial(self._read_block_page, blocks, following),
             )
             begin, page = end, following
             if self._terms.dedup != "always" and not tally.hits and end >= _GIVE_UP_BYTES:
@@ -214,7 +222,7 @@ class OutgoingFile:
         tally.finish(entry.size)
         return tally
 
-    async def _cut_page(self, blocks: Iterator[Block], page: list[Block]) -> None:
+    async def _read_block_page(self, blocks: Iterator[Block], page: list[Block]) -> None:
         rest, threads = islice(blocks, MAX_BLOCKS), self._transfer.context.blocks.threads
         try:
             while batch := await trio.to_thread.run_sync(take, rest, BATCH_BLOCKS, limiter=threads):
@@ -223,40 +231,40 @@ class OutgoingFile:
             self._file.check_unchanged()  # report truncation as the cause
             raise SourceReadError(f"cannot read {self._file.path!r}", why=str(exc)) from exc
 
-    async def _compare(self, known: Checksums) -> bytearray:
+    async def _reconcile_chunks(self, known: Checksums) -> bytearray:
         """Verify the receiver's chunks against the source and have it drop the mismatches.
 
         Reads only chunks that are not in *known*. Returns the bitmap of all claimed chunks.
         """
         entry, transfer, chunks = self._entry, self._transfer, self._chunks
-        claimed, leaves = await self._ask_have()
+        claimed, leaves = await self._fetch_chunk_list()
         unknown = runs.difference(claimed, known.bits)
         wrong = await find_wrong_chunks(
             self._file.descriptor,
             entry.size,
             self._terms.chunk_bytes,
-            runs.runs_of(unknown, chunks),
+            runs.iter_runs(unknown, chunks),
             leaves,
-            transfer.context.checks,
+            transfer.context.verify_threads,
         )
-        for first, count in runs.runs_of(runs.difference(claimed, unknown), chunks):
+        for first, count in runs.iter_runs(runs.difference(claimed, unknown), chunks):
             wrong += [(i, 1) for i in range(first, first + count) if leaves[i] != known.leaves[i]]
-        dropped = runs.bits_of(wrong, chunks)
-        packed = runs.pack_runs(runs.runs_of(dropped, chunks))
+        dropped = runs.bitmap_from_runs(wrong, chunks)
+        packed = runs.pack_runs(runs.iter_runs(dropped, chunks))
         drop_all = len(packed) > MAX_RUNS_BYTES
         start = Start(transfer.id, entry.position, drop_all, b"" if drop_all else packed)
-        await transfer.client.ask(start, Outcome, disk_bytes=entry.size)
+        await transfer.client.request(start, Outcome, disk_bytes=entry.size)
         if not drop_all:
             self._have = Have(runs.difference(claimed, dropped), leaves)
         return claimed
 
-    async def _ask_have(self) -> tuple[bytearray, array[int]]:
+    async def _fetch_chunk_list(self) -> tuple[bytearray, array[int]]:
         """Fetch the bitmap and checksums of the chunks that the receiver has."""
         held = bytearray(runs.bitmap_bytes(self._chunks))
         leaves = array("I", bytes(4)) * self._chunks
         request = AskHave(self._transfer.id, self._entry.position, 0)
         while True:
-            page = await self._transfer.client.ask(request, HavePage)
+            page = await self._transfer.client.request(request, HavePage)
             try:
                 found = list(runs.unpack_runs(page.runs, self._chunks))
                 runs.place_leaves(page.leaves, found, leaves)
@@ -269,7 +277,7 @@ class OutgoingFile:
             request = request._replace(first=page.next)
 
 
-async def _together(*steps: Callable[[], Awaitable[None]]) -> None:
+async def _run_concurrently(*steps: Callable[[], Awaitable[None]]) -> None:
     """Run *steps* concurrently; raise the first error ungrouped, so that it can be retried."""
     failures: list[NovaCronError] = []
 

@@ -26,11 +26,11 @@ PART_SUFFIX: Final = ".novacron-part"
 """The suffix of partial files; destinations may not use it."""
 MAX_NAME_BYTES: Final = 255
 _DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
-_UNFIT: Final = frozenset({"Cc", "Cs", "Zl", "Zp"})
+_FORBIDDEN_CATEGORIES: Final = frozenset({"Cc", "Cs", "Zl", "Zp"})
 """Unicode control characters, surrogates, and line and paragraph separators."""
 
 
-def fault_of_name(name: str) -> str:
+def validate_name(name: str) -> str:
     """Return why *name* is not a valid path component, or "" if it is valid."""
     if not name:
         return "a path component is empty"
@@ -38,7 +38,7 @@ def fault_of_name(name: str) -> str:
         return f"{name!r} is not allowed as a path component"
     if "/" in name:
         return "a path component contains a slash"
-    if any(unicodedata.category(character) in _UNFIT for character in name):
+    if any(unicodedata.category(character) in _FORBIDDEN_CATEGORIES for character in name):
         return f"the name {name!r} contains control characters or invalid UTF-8"
     if len(name.encode()) > MAX_NAME_BYTES:
         return f"a path component is longer than {MAX_NAME_BYTES} bytes"
@@ -47,14 +47,14 @@ def fault_of_name(name: str) -> str:
     return ""
 
 
-def fault_of_path(path: str) -> str:
+def validate_path(path: str) -> str:
     """Return why *path* is not a valid relative entry path, or "" if it is valid."""
     if len(path.encode(errors="surrogatepass")) > MAX_PATH_BYTES:
         return f"the path is longer than {MAX_PATH_BYTES} bytes"
-    return next(filter(None, map(fault_of_name, path.split("/"))), "")
+    return next(filter(None, map(validate_name, path.split("/"))), "")
 
 
-class Place(Descriptor):
+class PathHandle(Descriptor):
     """An open directory and a name in it ("" for the directory itself); *path* is for messages."""
 
     def __init__(self, descriptor: int, name: str, path: str) -> None:
@@ -62,14 +62,16 @@ class Place(Descriptor):
         self.name = name
         self.path = path
 
-    def open_below(self, path: str) -> Place:
+    def open_below(self, path: str) -> PathHandle:
         """Open the location of entry *path* in this directory, creating missing parents."""
-        if fault := fault_of_path(path):
-            raise _denied(path, fault)
+        if fault := validate_path(path):
+            raise _denied_error(path, fault)
         *parts, name = path.split("/")
         # If a file is renamed, both this place and *path* hold the new name.
         where = self.path.removesuffix(self.name).rstrip("/") + f"/{path}"
-        return Place(_descend(os.dup(self.descriptor), parts, where, make=True), name, where)
+        return PathHandle(
+            _open_nested(os.dup(self.descriptor), parts, where, create=True), name, where
+        )
 
 
 class Confinement:
@@ -83,7 +85,7 @@ class Confinement:
         """Resolve a relative *path* against the first configured directory."""
         return path if path.startswith("/") else f"{self.directories[0].rstrip('/')}/{path}"
 
-    def open_target(self, path: str, *, into: bool) -> Place:
+    def open_target(self, path: str, *, into: bool) -> PathHandle:
         """Open the location of destination *path*, creating missing directories.
 
         With *into*, a trailing slash or a configured directory, the result is a directory to fill.
@@ -95,32 +97,32 @@ class Confinement:
         root, parts = self.split(path)
         name = "" if into or not parts or path.endswith(("/", "/.")) else parts.pop()
         where = "/".join((root.rstrip("/"), *parts, name)) or "/"
-        return Place(_descend(_open_root(root), parts, path, make=True), name, where)
+        return PathHandle(_open_nested(_open_root(root), parts, path, create=True), name, where)
 
-    def open_source(self, path: str) -> Place:
+    def open_source(self, path: str) -> PathHandle:
         """Open the location of source *path*; raises PathDeniedError or OSError."""
         root, parts = self.split(path)
         where = "/".join((root.rstrip("/"), *parts)) or "/"
         name = parts.pop() if parts else ""
-        return Place(_descend(_open_root(root), parts, path, make=False), name, where)
+        return PathHandle(_open_nested(_open_root(root), parts, path, create=False), name, where)
 
     def split(self, path: str) -> tuple[str, list[str]]:
         """Split *path* lexically into a configured directory and names, or raise PathDeniedError."""
         if not path:
-            raise _denied(path, "the path is empty")
+            raise _denied_error(path, "the path is empty")
         if len(path.encode(errors="surrogatepass")) > MAX_PATH_BYTES:
-            raise _denied(path, f"the path is longer than {MAX_PATH_BYTES} bytes")
+            raise _denied_error(path, f"the path is longer than {MAX_PATH_BYTES} bytes")
         # Treat "a//b" and "a/./b" as "a/b".
         names = [part for part in path.split("/") if part not in ("", ".")]
-        if fault := next(filter(None, map(fault_of_name, names)), ""):
-            raise _denied(path, fault)
+        if fault := next(filter(None, map(validate_name, names)), ""):
+            raise _denied_error(path, fault)
         if not path.startswith("/"):
             return self.directories[0], names
         for root in sorted(self.directories, key=len, reverse=True):  # the innermost wins
             above = [part for part in root.split("/") if part]
             if names[: len(above)] == above:
                 return root, names[len(above) :]
-        raise _denied(path, f"the path is outside {' and '.join(self.directories)}")
+        raise _denied_error(path, f"the path is outside {' and '.join(self.directories)}")
 
     def contains(self, path: str) -> bool:
         """Return whether *path* is lexically inside a configured directory."""
@@ -141,32 +143,34 @@ def _open_root(root: str) -> int:
         ) from exc
 
 
-def _descend(descriptor: int, parts: list[str], path: str, *, make: bool) -> int:
+def _open_nested(descriptor: int, parts: list[str], path: str, *, create: bool) -> int:
     """Open the directory *parts* below *descriptor*, which this function takes over."""
     for index, part in enumerate(parts):
         try:
             with Descriptor(descriptor):
-                descriptor = _open_directory(descriptor, part, make=make)
+                descriptor = _open_directory(descriptor, part, create=create)
         except OSError as exc:
-            way = "/".join(parts[: index + 1])
+            parent_path = "/".join(parts[: index + 1])
             if exc.errno in (errno.ELOOP, errno.ENOTDIR):
-                raise _denied(path, f"{way!r} is a symbolic link or not a directory") from exc
-            if not make:
+                raise _denied_error(
+                    path, f"{parent_path!r} is a symbolic link or not a directory"
+                ) from exc
+            if not create:
                 raise
             raise TargetWriteError(
-                f"cannot use parent directory {way!r} of {path!r}",
+                f"cannot use parent directory {parent_path!r} of {path!r}",
                 why=exc.strerror or str(exc),
             ) from exc
     return descriptor
 
 
-def _open_directory(parent: int, name: str, *, make: bool) -> int:
+def _open_directory(parent: int, name: str, *, create: bool) -> int:
     # With O_DIRECTORY and O_NOFOLLOW a symbolic link is ENOTDIR.
     flags = _DIRECTORY | os.O_NOFOLLOW
     try:
         return os.open(name, flags, dir_fd=parent)
     except FileNotFoundError:
-        if not make:
+        if not create:
             raise
     make_directory(parent, name)
     return os.open(name, flags, dir_fd=parent)
@@ -179,7 +183,7 @@ def make_directory(parent: int, name: str) -> None:
         os.fsync(parent)
 
 
-def _denied(path: str, why: str) -> PathDeniedError:
+def _denied_error(path: str, why: str) -> PathDeniedError:
     shown = path if len(path) <= 256 else path[:253] + "..."
     return PathDeniedError(
         f"the path {shown!r} is not allowed",

@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from novacron.dwcp import runs
-from novacron.dwcp.amst.transfers.client import error_of
+from novacron.dwcp.amst.transfers.client import to_exception
 from novacron.dwcp.amst.transfers.deduplication import Deduplication
 from novacron.dwcp.amst.transfers.destinations import Destinations
 from novacron.dwcp.amst.transfers.incoming_file import IncomingFile
@@ -34,7 +34,7 @@ from novacron.dwcp.amst.transfers.messages import (
     Start,
     Trouble,
 )
-from novacron.dwcp.amst.transfers.paths import Place
+from novacron.dwcp.amst.transfers.paths import PathHandle
 from novacron.dwcp.amst.transfers.store import Ledger
 from novacron.dwcp.amst.transfers.transfer import Transfer
 from novacron.dwcp.errors import (
@@ -44,7 +44,7 @@ from novacron.dwcp.errors import (
     TransferLimitError,
     TransferRefusedError,
     TransferUnknownError,
-    contained,
+    to_novacron_error,
 )
 from novacron.dwcp.link import Link
 from novacron.dwcp.messages import Message
@@ -53,14 +53,14 @@ from novacron.errors import NovaCronError
 MAX_OBJECTS: Final = 256
 """Open files per transfer; a sender offers at most half as many."""
 
-_SLOT_TIMEOUT: Final = 45.0
+_SLOT_TIMEOUT_SECONDS: Final = 45.0
 """How long to wait for a free file slot; shorter than the sender's request timeout."""
 
 
-class Reception:
+class ReceiveAttempt:
     """One receive attempt over one link; owns the destination *place* and *ledger*."""
 
-    def __init__(self, transfer: Transfer, link: Link, place: Place, ledger: Ledger) -> None:
+    def __init__(self, transfer: Transfer, link: Link, place: PathHandle, ledger: Ledger) -> None:
         self._transfer = transfer
         self._context = transfer.context
         self._counters = transfer.counters
@@ -80,20 +80,20 @@ class Reception:
             match message:
                 case AskDedup():
                     self._transfer.tenant = self._transfer.options.tenant or message.tenant
-                    return await self._dedup.agree(message, self._transfer.options)
+                    return await self._dedup.negotiate(message, self._transfer.options)
                 case Entries():
                     return await self._accept_entries(message)
                 case Blocks():
-                    return await self._find(message.entry).take_blocks(message)
+                    return await self._find_file(message.entry).handle_blocks(message)
                 case AskHave():
-                    return self._find(message.entry).have_page(message.first)
+                    return self._find_file(message.entry).have_page(message.first)
                 case Start():
-                    await self._start(self._find(message.entry), message)
+                    await self._start_file(self._find_file(message.entry), message)
                 case Drop():
-                    error = error_of(message.trouble, self._transfer.peer)
-                    await self._drop(self._find(message.entry), error)
+                    error = to_exception(message.trouble, self._transfer.peer)
+                    await self._drop_file(self._find_file(message.entry), error)
                 case Finish():
-                    return await self._commit(message)
+                    return await self._commit_files(message)
                 case End():
                     await trio.to_thread.run_sync(self._destinations.finish_directories)
             return None
@@ -118,26 +118,26 @@ class Reception:
         if self._closed:
             raise LinkLostError("the transfer was interrupted", why=self._transfer.why)
 
-    def _find(self, entry: int) -> IncomingFile:
+    def _find_file(self, entry: int) -> IncomingFile:
         if entry not in self._files:
             raise TransferUnknownError(f"entry {entry} is not in progress at the receiver")
         return self._files[entry]
 
-    async def _drop(self, file: IncomingFile, error: NovaCronError) -> None:
+    async def _drop_file(self, file: IncomingFile, error: NovaCronError) -> None:
         await self._close_file(file, record=True)
         self._transfer.add_error(file.path, error)
 
     async def _close_file(self, file: IncomingFile, *, record: bool) -> None:
         await file.stop(record=record)
-        self._release(file)
+        self._release_file(file)
         await trio.to_thread.run_sync(file.close)
 
-    def _release(self, file: IncomingFile) -> None:
+    def _release_file(self, file: IncomingFile) -> None:
         if self._files.get(file.entry.entry) is file:
             del self._files[file.entry.entry]
-            self._context.open_files.give(1)
+            self._context.open_files.release(1)
         if file.transmission is not None:
-            self._counters.absorb(file.transmission)
+            self._counters.retire_object(file.transmission)
 
     async def _accept_entries(self, message: Entries) -> EntriesTaken:
         entries, counters = message.entries, self._counters
@@ -152,7 +152,7 @@ class Reception:
                 counters.deduplicated -= old.deduplicated
         if len(self._files) + len(entries) > MAX_OBJECTS:
             raise MessageError(f"the peer offered more than {MAX_OBJECTS} files at once")
-        await self._take_slots(len(entries))
+        await self._acquire_file_slots(len(entries))
         opened: dict[int, IncomingFile] = {}
         try:
             pending = sum(file.pending_bytes for file in self._files.values())
@@ -160,39 +160,41 @@ class Reception:
             opened = {file.entry.entry: file for file in found if isinstance(file, IncomingFile)}
             self._files |= opened
         finally:
-            self._context.open_files.give(len(entries) - len(opened))
+            self._context.open_files.release(len(entries) - len(opened))
         self._check_open()
-        states = [await self._state_of(*each) for each in zip(entries, found, strict=True)]
+        states = [await self._prepare_entry(*each) for each in zip(entries, found, strict=True)]
         return EntriesTaken(None, states)
 
-    async def _take_slots(self, count: int) -> None:
-        with trio.move_on_after(_SLOT_TIMEOUT):
-            return await self._context.open_files.take(count)
+    async def _acquire_file_slots(self, count: int) -> None:
+        with trio.move_on_after(_SLOT_TIMEOUT_SECONDS):
+            return await self._context.open_files.acquire(count)
         raise TransferLimitError(
             "too many files are being received",
-            why=f"timed out after {_SLOT_TIMEOUT:g} s waiting to open {count} more",
+            why=f"timed out after {_SLOT_TIMEOUT_SECONDS:g} s waiting to open {count} more",
             remedy="send fewer files at once, or raise the node's open file limit",
         )
 
-    async def _state_of(
+    async def _prepare_entry(
         self, entry: Entry, file: IncomingFile | NovaCronError | None
     ) -> EntryState:
         if isinstance(file, NovaCronError):
             self._transfer.add_error(entry.path, file)
-            return EntryState(entry.entry, "refused", 0, Trouble.of(file))
+            return EntryState(entry.entry, "refused", 0, Trouble.from_error(file))
         if file is None:
             self._counters.count_file(entry.size)
             return EntryState(entry.entry, "done", 0, None)
-        with _using_journal(file):
+        with _map_journal_errors(file):
             await file.verify_held()
             self._check_open()
             file.copier = await self._dedup.copier_for(file, partial="delta" in self._link.codecs)
         self._check_open()
-        if not file.held and file.copier is None:
+        if not file.held_chunks and file.copier is None:
             file.receive(self._link)
-        return EntryState(entry.entry, "blocks" if file.copier else "wanted", file.held, None)
+        return EntryState(
+            entry.entry, "blocks" if file.copier else "wanted", file.held_chunks, None
+        )
 
-    async def _start(self, file: IncomingFile, message: Start) -> None:
+    async def _start_file(self, file: IncomingFile, message: Start) -> None:
         if file.transmission is not None:
             raise MessageError("the peer started the same object twice")
         if file.copier is not None:
@@ -202,53 +204,55 @@ class Reception:
             wrong = list(runs.unpack_runs(message.drop, file.chunks))
         except ValueError as exc:
             raise MessageError("the peer sent an invalid chunk list", why=str(exc)) from exc
-        with _using_journal(file):
+        with _map_journal_errors(file):
             await file.discard([(0, file.chunks)] if message.drop_all else wrong)
         self._check_open()
         file.receive(self._link)
 
-    async def _commit(self, message: Finish) -> Finished:
-        answers: dict[int, Trouble | None] = {}
+    async def _commit_files(self, message: Finish) -> Finished:
+        results: dict[int, Trouble | None] = {}
         whole = []
         for entry, root in message.objects:
             try:
-                file = self._find(entry)
-                await self._verify(file, root)
+                file = self._find_file(entry)
+                await self._verify_file(file, root)
                 whole.append(file)
             except Exception as exc:
-                answers[entry] = Trouble.of(contained(exc, "verifying a received file"))
+                results[entry] = Trouble.from_error(
+                    to_novacron_error(exc, "verifying a received file")
+                )
         failures = await trio.to_thread.run_sync(self._destinations.commit, whole) if whole else {}
         for file in whole:
-            self._release(file)
+            self._release_file(file)
             failure = failures.get(file)
-            answers[file.entry.entry] = Trouble.of(failure) if failure else None
+            results[file.entry.entry] = Trouble.from_error(failure) if failure else None
             if failure:
                 self._transfer.add_error(file.path, failure)
                 continue
-            self._counters.count_parts(file.copier.parts_bytes if file.copier else 0)
+            self._counters.count_partial_matches(file.copier.parts_bytes if file.copier else 0)
             self._counters.count_file(file.entry.size)
-            if file.located:
-                self._context.blocks.offer(self._dedup.tenant, file.located, file.entry.size)
-        return Finished(None, [FinishedObject(*answer) for answer in answers.items()])
+            if file.real_path:
+                self._context.blocks.queue_file(self._dedup.tenant, file.real_path, file.entry.size)
+        return Finished(None, [FinishedObject(*answer) for answer in results.items()])
 
-    async def _verify(self, file: IncomingFile, root: bytes) -> None:
+    async def _verify_file(self, file: IncomingFile, root: bytes) -> None:
         try:
             await file.verify(root)
             await file.stop(record=False)
         except IntegrityError:
             await file.stop(record=False)
-            self._release(file)
+            self._release_file(file)
             await trio.to_thread.run_sync(self._destinations.abandon, file)
             raise
         except LinkLostError:
             raise  # `close` journals the received chunks
         except NovaCronError as exc:
-            await self._drop(file, exc)
+            await self._drop_file(file, exc)
             raise
 
 
 @contextmanager
-def _using_journal(file: IncomingFile) -> Iterator[None]:
+def _map_journal_errors(file: IncomingFile) -> Iterator[None]:
     try:
         yield
     except OSError as exc:

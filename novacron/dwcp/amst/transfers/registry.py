@@ -12,12 +12,12 @@ from novacron.dwcp.amst.transfers.attempt import open_sources
 from novacron.dwcp.amst.transfers.context import Context
 from novacron.dwcp.amst.transfers.incoming import Incoming, Pulled
 from novacron.dwcp.amst.transfers.outgoing import Outgoing
-from novacron.dwcp.amst.transfers.store import KEPT_ENDED, UNFINISHED, TransferRecord
+from novacron.dwcp.amst.transfers.store import MAX_ENDED, UNFINISHED, TransferRecord
 from novacron.dwcp.amst.transfers.transfer import TRANSFERS, Transfer
 from novacron.dwcp.errors import TransferRefusedError, TransferUnknownError
 from novacron.observe import Gauge
 
-MIN_PREFIX: Final = 4
+MIN_PREFIX_DIGITS: Final = 4
 
 STATES: Final = Gauge("novacron_dwcp_transfers", "Unfinished transfers, by state.", ("state",))
 
@@ -45,7 +45,7 @@ class Registry:
             raise TransferRefusedError("the transfer id is in use by another transfer")
         return found
 
-    def of_peer(self, kind: type[T], peer: str, id: bytes) -> T:
+    def get_for_peer(self, kind: type[T], peer: str, id: bytes) -> T:
         """Return the transfer with this id and *peer*, or raise TransferUnknownError."""
         found = self._transfers.get(id)
         if not isinstance(found, kind) or found.peer != peer:
@@ -57,29 +57,29 @@ class Registry:
         found = [
             each
             for each in self
-            if len(text) >= MIN_PREFIX and each.record.id.startswith(text.lower())
+            if len(text) >= MIN_PREFIX_DIGITS and each.record.id.startswith(text.lower())
         ]
         if len(found) != 1:
             raise TransferUnknownError(
                 f"ambiguous id prefix {text!r} matches {len(found)} transfers"
                 if found
                 else f"transfer {text!r} not found",
-                remedy=f"give at least {MIN_PREFIX} digits of a listed transfer's id",
+                remedy=f"give at least {MIN_PREFIX_DIGITS} digits of a listed transfer's id",
             )
         return found[0]
 
     def add(self, transfer: Transfer) -> None:
         """Register a transfer, replacing any with its id, and start it if this node drives it."""
         self._transfers[transfer.id] = transfer
-        transfer.notify = self._changed
-        self._changed()
+        transfer.notify = self._update_gauge_and_prune
+        self._update_gauge_and_prune()
         if isinstance(transfer, Outgoing | Pulled) and not transfer.ended:
-            spans.within(transfer.span).run(transfer.context.start, transfer.run)
+            spans.context_with(transfer.span).run(transfer.context.start, transfer.run)
 
     def remove(self, transfer: Transfer) -> None:
         if self._transfers.get(transfer.id) is transfer:
             del self._transfers[transfer.id]
-        self._changed()
+        self._update_gauge_and_prune()
 
     async def launch(
         self, kind: type[Outgoing | Pulled], context: Context, record: TransferRecord
@@ -90,7 +90,9 @@ class Registry:
           SourceInvalidError, SourceReadError, PathDeniedError: a path cannot be sent.
           OSError: the record cannot be stored.
         """
-        equal = next((each for each in self.all(kind) if each.record.same == record.same), None)
+        equal = next(
+            (each for each in self.all(kind) if each.record.request_key == record.request_key), None
+        )
         if equal is not None and not equal.ended:
             return equal
         if equal is not None and equal.state == "failed":
@@ -103,10 +105,10 @@ class Registry:
         self.add(transfer)
         return transfer
 
-    def _changed(self) -> None:
+    def _update_gauge_and_prune(self) -> None:
         transfers = self._transfers.values()
         for state in UNFINISHED:
             STATES.set(sum(each.state == state for each in transfers), state)
         ended = [each for each in transfers if each.ended]
-        for old in sorted(ended, key=lambda each: each.record.finished_at or 0.0)[:-KEPT_ENDED]:
+        for old in sorted(ended, key=lambda each: each.record.finished_at or 0.0)[:-MAX_ENDED]:
             del self._transfers[old.id]

@@ -23,9 +23,9 @@ from collections.abc import Iterator, Sequence
 from struct import Struct
 from typing import Final
 
-from novacron.dwcp.amst.transfers.messages import FileFault, shortened
+from novacron.dwcp.amst.transfers.messages import FileFault, truncate_utf8
 from novacron.dwcp.amst.transfers.options import MAX_PATH_BYTES
-from novacron.dwcp.amst.transfers.paths import Confinement, Place, fault_of_name, fault_of_path
+from novacron.dwcp.amst.transfers.paths import Confinement, PathHandle, validate_name, validate_path
 from novacron.dwcp.chunks import Descriptor
 from novacron.dwcp.errors import SourceChangedError, SourceInvalidError, SourceReadError
 from novacron.record import Record
@@ -83,15 +83,15 @@ class SourceFile(Descriptor):
         changes such as mode or new links are ignored.
         """
         found, entry = os.fstat(self.descriptor), self.entry
-        now = found.st_size, clamped_time(found.st_mtime_ns), (found.st_dev, found.st_ino)
+        now = found.st_size, clamp_time_ns(found.st_mtime_ns), (found.st_dev, found.st_ino)
         if now != (entry.size, entry.mtime_ns, entry.inode) or not found.st_nlink:
-            raise _changed(self.path)
+            raise _changed_error(self.path)
 
 
 class _Root(Record):
     """A source PATH: its parent handle if confined, the path to open and the path to display."""
 
-    place: Place | None
+    place: PathHandle | None
     opened: str
     shown: str
     name: str
@@ -119,16 +119,20 @@ class Sources:
         self._confinement = confinement
         self._recursive = recursive
         self._roots: list[_Root] = []
-        self._above: dict[tuple[int, int], Place] = {}
+        self._parents: dict[tuple[int, int], PathHandle] = {}
         """Parent directories by device and inode, so that siblings share one descriptor."""
         names: set[str] = set()
         try:
             for root in map(self._open_root, paths):
                 self._check_root(root)
                 if not root.name and len(paths) > 1:
-                    raise _invalid(root.shown, "a path without a name must be the only source")
+                    raise _invalid_source_error(
+                        root.shown, "a path without a name must be the only source"
+                    )
                 if root.name in names:
-                    raise _invalid(root.shown, f"another source path is also named {root.name!r}")
+                    raise _invalid_source_error(
+                        root.shown, f"another source path is also named {root.name!r}"
+                    )
                 names.add(root.name)
                 self._roots.append(root)
         except BaseException:
@@ -153,9 +157,9 @@ class Sources:
                     "dir" if directory else "file",
                     0 if directory else found.st_size,
                     stat.S_IMODE(found.st_mode) & 0o777,
-                    clamped_time(found.st_mtime_ns),
+                    clamp_time_ns(found.st_mtime_ns),
                     not directory and found.st_blocks * _BLOCK_BYTES < found.st_size,
-                    identity_of(found),
+                    legacy_identity(found),
                     number,
                     (found.st_dev, found.st_ino),
                 )
@@ -182,12 +186,12 @@ class Sources:
             descriptor = self._open_file(root, below)
         except OSError as exc:
             if exc.errno in (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO):
-                raise _changed(shown) from exc
-            raise unreadable(shown, exc) from exc
+                raise _changed_error(shown) from exc
+            raise read_error(shown, exc) from exc
         file = SourceFile(descriptor, entry, shown)
         try:
             if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-                raise _changed(shown)
+                raise _changed_error(shown)
             file.check_unchanged()
         except BaseException:
             file.close()
@@ -196,25 +200,25 @@ class Sources:
 
     def close(self) -> None:
         """Close the sources' directory descriptors. Idempotent."""
-        for place in self._above.values():
+        for place in self._parents.values():
             place.close()
 
     # Roots ---------------------------------------------------------------------------------
 
     def _open_root(self, path: str) -> _Root:
-        name = name_of(path)
+        name = source_name(path)
         if not path or "\0" in path:
-            raise _invalid(path, "invalid path")
-        if name and (fault := fault_of_name(name)):
-            raise _invalid(path, fault)
+            raise _invalid_source_error(path, "invalid path")
+        if name and (fault := validate_name(name)):
+            raise _invalid_source_error(path, fault)
         if self._confinement is None:
             return _Root(None, path, path, name)
         try:
             place = self._confinement.open_source(path)
         except OSError as exc:
-            raise unreadable(path, exc) from exc
+            raise read_error(path, exc) from exc
         found = os.fstat(place.descriptor)
-        above = self._above.setdefault((found.st_dev, found.st_ino), place)
+        above = self._parents.setdefault((found.st_dev, found.st_ino), place)
         if above is not place:
             place.close()
         return _Root(above, place.name or ".", place.path, name)
@@ -229,7 +233,9 @@ class Sources:
                     remedy="use --recursive, or name individual files",
                 )
         elif not stat.S_ISREG(found.st_mode):
-            raise _invalid(root.shown, f"the path is {_kind(found.st_mode)}")
+            raise _invalid_source_error(
+                root.shown, f"the path is {_describe_file_type(found.st_mode)}"
+            )
 
     def _stat_root(self, root: _Root) -> os.stat_result:
         try:
@@ -237,7 +243,7 @@ class Sources:
                 return os.stat(root.opened)
             return os.stat(root.opened, dir_fd=root.place.descriptor, follow_symlinks=False)
         except OSError as exc:
-            raise unreadable(root.shown, exc) from exc
+            raise read_error(root.shown, exc) from exc
 
     def _open_at_root(self, root: _Root, flags: int) -> int:
         if root.place is None:
@@ -266,7 +272,7 @@ class Sources:
                 self._open_at_root(root, _DIRECTORY), root.name, found, 1
             )
         except OSError as exc:
-            raise unreadable(root.shown, exc) from exc
+            raise read_error(root.shown, exc) from exc
 
     def _walk_directory(
         self, directory: int, above: str, itself: os.stat_result, depth: int
@@ -280,12 +286,12 @@ class Sources:
                 path = f"{above}/{name}" if above else name
                 try:
                     found = os.stat(name, dir_fd=directory, follow_symlinks=False)
-                    if fault := fault_of_path(path):
+                    if fault := validate_path(path):
                         self._skip(path, fault)
                     elif stat.S_ISREG(found.st_mode):
                         yield path, found
                     elif not stat.S_ISDIR(found.st_mode):
-                        self._skip(path, f"the path is {_kind(found.st_mode)}")
+                        self._skip(path, f"the path is {_describe_file_type(found.st_mode)}")
                     elif depth >= MAX_DEPTH:
                         self._skip(path, f"the path is more than {MAX_DEPTH} directories deep")
                     else:
@@ -299,32 +305,34 @@ class Sources:
         if len(self.skipped) < MAX_SKIPPED:
             # Escape anything that is unprintable or invalid UTF-8.
             shown = path if path.isprintable() else ascii(path)
-            self.skipped.append(FileFault(shortened(shown, MAX_PATH_BYTES), shortened(why, 1024)))
+            self.skipped.append(
+                FileFault(truncate_utf8(shown, MAX_PATH_BYTES), truncate_utf8(why, 1024))
+            )
 
 
-def name_of(path: str) -> str:
+def source_name(path: str) -> str:
     """Return the name that source *path* gets at the destination, or "" if it has none."""
     name = path.rstrip("/").rpartition("/")[2]
     return "" if name in (".", "..") else name
 
 
-def clamped_time(time_ns: int) -> int:
+def clamp_time_ns(time_ns: int) -> int:
     """Clamp a timestamp to the 64-bit range of messages (years 1677 to 2262)."""
     return min(max(time_ns, -(1 << 63)), (1 << 63) - 1)
 
 
-def identity_of(found: os.stat_result) -> bytes:
+def legacy_identity(found: os.stat_result) -> bytes:
     """Hash size, mtime, ctime, device and inode into the identity that old nodes resume by.
 
     Only the first release uses it: it changes with more than the content. Newer nodes use
     :func:`~novacron.dwcp.amst.transfers.store.file_version`.
     """
-    times = (clamped_time(found.st_mtime_ns), clamped_time(found.st_ctime_ns))
+    times = (clamp_time_ns(found.st_mtime_ns), clamp_time_ns(found.st_ctime_ns))
     fields = (found.st_size, *times, found.st_dev, found.st_ino)
     return hashlib.sha256(b"novacron amst identity" + _IDENTITY.pack(*fields)).digest()
 
 
-def _kind(mode: int) -> str:
+def _describe_file_type(mode: int) -> str:
     return {
         stat.S_IFLNK: "a symbolic link",
         stat.S_IFIFO: "a pipe",
@@ -334,13 +342,13 @@ def _kind(mode: int) -> str:
     }.get(stat.S_IFMT(mode), "not a regular file")
 
 
-def _invalid(path: str, why: str) -> SourceInvalidError:
+def _invalid_source_error(path: str, why: str) -> SourceInvalidError:
     return SourceInvalidError(
         f"cannot send {path!r}", why=why, remedy="name regular files or directories"
     )
 
 
-def unreadable(path: str, exc: OSError) -> SourceReadError:
+def read_error(path: str, exc: OSError) -> SourceReadError:
     return SourceReadError(
         f"cannot read {path!r}",
         why=exc.strerror or str(exc),
@@ -348,7 +356,7 @@ def unreadable(path: str, exc: OSError) -> SourceReadError:
     )
 
 
-def _changed(path: str) -> SourceChangedError:
+def _changed_error(path: str) -> SourceChangedError:
     return SourceChangedError(
         f"{path!r} changed while it was being sent",
         why="its size, modification time or type has changed since the transfer began",

@@ -41,7 +41,7 @@ logger = logging.getLogger("novacron.dwcp.transfers")
 FORMAT: Final = 1
 UNFINISHED: Final = ("waiting", "connecting", "moving", "paused", "finishing")
 ENDED: Final = ("done", "failed", "cancelled")
-KEPT_ENDED: Final = 100
+MAX_ENDED: Final = 100
 """Ended transfers that remain listed."""
 _MAX_FILE_BYTES: Final = 32 << 20
 """Fits a record with the maximum number of maximum-length paths."""
@@ -81,7 +81,7 @@ class TransferRecord(Record):
     """A directory allowed for this transfer alone."""
 
     @property
-    def same(self) -> tuple[object, ...]:
+    def request_key(self) -> tuple[object, ...]:
         """A key that is equal for identical transfer requests."""
         return self.peer, self.options.paths, self.options.path, self.options.tenant, self.pulled
 
@@ -108,16 +108,20 @@ class OutgoingStore:
         make_directory(self._directory)
         remove_leftovers(self._directory)
         files = sorted(path for path in self._directory.iterdir() if path.suffix == ".json")
-        return self.prune(filter(None, (_read(path, path.stem, "chunk_bytes") for path in files)))
+        return self.prune(
+            filter(None, (_load_record(path, path.stem, "chunk_bytes") for path in files))
+        )
 
     def save(self, record: TransferRecord) -> None:
         """Write an outgoing transfer's record atomically; raises OSError."""
-        write_durably(self._directory / f"{record.id}.json", _document(record, _RECEIVER_ONLY))
+        write_durably(
+            self._directory / f"{record.id}.json", _serialize_record(record, _RECEIVER_ONLY)
+        )
 
     def prune(self, records: Iterable[TransferRecord]) -> list[TransferRecord]:
         """Delete all but the newest hundred ended *records*; return the rest, oldest first."""
         kept = sorted(records, key=lambda record: record.created_at)
-        for record in [record for record in kept if record.finished_at is not None][:-KEPT_ENDED]:
+        for record in [record for record in kept if record.finished_at is not None][:-MAX_ENDED]:
             (self._directory / f"{record.id}.json").unlink(missing_ok=True)
             kept.remove(record)
         return kept
@@ -134,10 +138,10 @@ class IncomingStore:
         for directory in sorted(self._directory.iterdir()):
             if re.fullmatch("[0-9a-f]{32}", directory.name) and directory.is_dir():
                 remove_leftovers(directory)
-                found.append(_read(directory / "transfer.json", directory.name, "into"))
+                found.append(_load_record(directory / "transfer.json", directory.name, "into"))
         return list(filter(None, found))
 
-    def age(self, id: str) -> float:
+    def age_seconds(self, id: str) -> float:
         """Return the seconds since a transfer's state was last written; 0 if it is missing."""
         directory = self._directory / id
         try:
@@ -155,7 +159,7 @@ class IncomingStore:
         if not directory.is_dir():
             make_directory(directory)
             fsync_directory(self._directory)
-        write_durably(directory / "transfer.json", _document(record, _SENDER_ONLY))
+        write_durably(directory / "transfer.json", _serialize_record(record, _SENDER_ONLY))
 
     def remove(self, id: str) -> None:
         """Delete an incoming transfer's state directory; raises OSError."""
@@ -168,7 +172,7 @@ class IncomingStore:
 # --- Entries ----------------------------------------------------------------------------------
 
 
-def version_of(size: int, mtime_ns: int) -> bytes:
+def file_version(size: int, mtime_ns: int) -> bytes:
     """Hash a file's size and mtime into a 32-byte version, ignoring ctime and device changes."""
     return hashlib.sha256(f"novacron file version {size} {mtime_ns}".encode()).digest()
 
@@ -185,57 +189,57 @@ class Ledger(Descriptor):
         """The version (hex) of each file that has a partial file, by path."""
         self._finished: set[bytes] = set()
         """Path digest plus half the version of each file that is committed, or about to be."""
-        self._made: set[bytes] = set()
+        self._created: set[bytes] = set()
         """Path digests of the created directories."""
         with contextlib.suppress(FileNotFoundError):
             data = self._path.read_bytes()
             *lines, torn = data.split(b"\n")
             for line in lines:
                 try:
-                    self._apply(*map(str, json.loads(line)))
+                    self._apply_line(*map(str, json.loads(line)))
                 except (ValueError, TypeError):
                     logger.warning("skipped a corrupt line in %s", self._path)
             if torn:
                 os.truncate(self._path, len(data) - len(torn))
 
-    def note_open(self, files: list[tuple[str, bytes]]) -> None:
+    def record_opened(self, files: list[tuple[str, bytes]]) -> None:
         """Record new partial files, without syncing: a power cut at worst orphans one."""
         self._append("open", files)
 
-    def note_finished(self, files: list[tuple[str, bytes]]) -> None:
+    def record_finished(self, files: list[tuple[str, bytes]]) -> None:
         """Durably record files before their commit, so a resumed transfer may overwrite them."""
         self._append("done", files)
         os.fdatasync(self.descriptor)
 
-    def note_made(self, path: str) -> None:
+    def record_created(self, path: str) -> None:
         """Record that the transfer creates the directory *path*."""
         self._append("made", [(path, b"")])
 
-    def note_gone(self, paths: list[str]) -> None:
+    def record_removed(self, paths: list[str]) -> None:
         """Record that *paths* no longer have partial files."""
         self._append("gone", [(path, b"") for path in paths])
 
-    def has_made(self, path: str) -> bool:
-        return _digest(path) in self._made
+    def has_created(self, path: str) -> bool:
+        return _path_digest(path) in self._created
 
     def has_finished(self, path: str, version: bytes) -> bool:
-        return _digest(path) + version[:16] in self._finished
+        return _path_digest(path) + version[:16] in self._finished
 
-    def _apply(self, kind: str, path: str, version: str) -> None:
+    def _apply_line(self, kind: str, path: str, version: str) -> None:
         if kind == "open":
             self.opened[path] = version
         elif kind == "done":
-            self._finished.add(_digest(path) + bytes.fromhex(version)[:16])
+            self._finished.add(_path_digest(path) + bytes.fromhex(version)[:16])
         elif kind == "gone":
             self.opened.pop(path, None)
         elif kind == "made":
-            self._made.add(_digest(path))
+            self._created.add(_path_digest(path))
 
     def _append(self, kind: str, files: list[tuple[str, bytes]]) -> None:
         lines = [(kind, path, version.hex()) for path, version in files]
         with self._lock:
             for line in lines:
-                self._apply(*line)
+                self._apply_line(*line)
             if self.descriptor < 0:
                 flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
                 self.descriptor = os.open(self._path, flags, 0o600)
@@ -246,14 +250,14 @@ class Ledger(Descriptor):
 
 def journal_path(directory: Path, path: str) -> Path:
     """Return the journal path of an entry, keyed by its path so it survives list changes."""
-    return directory / f"{_digest(path).hex()}.journal"
+    return directory / f"{_path_digest(path).hex()}.journal"
 
 
 def journal_index(path: str) -> int:
-    return int.from_bytes(_digest(path)[:4], "big")
+    return int.from_bytes(_path_digest(path)[:4], "big")
 
 
-def _digest(path: str) -> bytes:
+def _path_digest(path: str) -> bytes:
     return hashlib.sha256(path.encode("utf-8", "surrogateescape")).digest()[:16]
 
 
@@ -274,14 +278,14 @@ def saving_state(directory: Path) -> Iterator[None]:
         ) from exc
 
 
-def _document(record: TransferRecord, without: set[str]) -> bytes:
+def _serialize_record(record: TransferRecord, exclude: set[str]) -> bytes:
     fields = record._asdict()
     fields |= fields.pop("options")._asdict() | fields.pop("totals")._asdict()
-    kept = {name: value for name, value in fields.items() if name not in without}
+    kept = {name: value for name, value in fields.items() if name not in exclude}
     return (json.dumps({"format": FORMAT, **kept}, indent=1) + "\n").encode()
 
 
-def _read(path: Path, id: str, required: str) -> TransferRecord | None:
+def _load_record(path: Path, id: str, required: str) -> TransferRecord | None:
     """Load a transfer record, or return None; a corrupt file is logged and renamed."""
     try:
         with path.open("rb") as file:
@@ -296,7 +300,7 @@ def _read(path: Path, id: str, required: str) -> TransferRecord | None:
             for name, value in part._asdict().items():
                 if not _is_valid(name, type(part).__annotations__[name], value):
                     raise ValueError(f"invalid {name}: {value!r}")
-        CodingReport.of_json(totals.coding)
+        CodingReport.from_json(totals.coding)
     except FileNotFoundError:
         return None
     except (OSError, ValueError, TypeError, KeyError, AttributeError, RecursionError) as exc:
@@ -320,7 +324,7 @@ def _is_valid(name: str, annotation: str, value: Any) -> bool:
     if name in _CHOICES:
         return value in _CHOICES[name]
     if name == "codec":
-        return not choice.fault_of(value)
+        return not choice.validate_codec(value)
     if name == "paths":
         return isinstance(value, list) and all(isinstance(path, str) for path in value)
     if value is None:

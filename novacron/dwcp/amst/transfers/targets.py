@@ -31,8 +31,13 @@ from typing import Final
 
 from novacron.dwcp import runs
 from novacron.dwcp.amst.transfers.journal import Journal
-from novacron.dwcp.amst.transfers.paths import MAX_NAME_BYTES, PART_SUFFIX, Place, make_directory
-from novacron.dwcp.chunks import Descriptor, extents, open_regular, write_exactly
+from novacron.dwcp.amst.transfers.paths import (
+    MAX_NAME_BYTES,
+    PART_SUFFIX,
+    PathHandle,
+    make_directory,
+)
+from novacron.dwcp.chunks import Descriptor, data_extents, open_regular, write_exactly
 from novacron.dwcp.errors import NoSpaceError, PathDeniedError, TargetExistsError, TargetWriteError
 from novacron.record import Record
 
@@ -51,7 +56,7 @@ _REMEDIES: Final = {
 }
 
 
-def part_name(name: str, transfer: bytes) -> str:
+def partial_file_name(name: str, transfer: bytes) -> str:
     """Return the partial file name for *name* in a transfer, shortened to fit NAME_MAX."""
     end = f".{transfer.hex()[:_ID_DIGITS]}{PART_SUFFIX}"
     room = MAX_NAME_BYTES - 1 - len(end)
@@ -66,16 +71,16 @@ def part_name(name: str, transfer: bytes) -> str:
 class PartFile(Descriptor):
     """The partial file of destination *place*; close it only after all writes have ended."""
 
-    def __init__(self, place: Place, transfer: bytes, size: int, flags: int) -> None:
+    def __init__(self, place: PathHandle, transfer: bytes, size: int, flags: int) -> None:
         super().__init__(-1)
         self.size = size
         self.path = place.path
-        self._place = Place(os.dup(place.descriptor), place.name, place.path)
-        self._part = part_name(place.name, transfer)
+        self._place = PathHandle(os.dup(place.descriptor), place.name, place.path)
+        self._part = partial_file_name(place.name, transfer)
         self._failed = False
         flags |= os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
         try:
-            with _writing(place.path):
+            with _map_write_errors(place.path):
                 self.descriptor = os.open(self._part, flags, 0o600, dir_fd=place.descriptor)
                 os.ftruncate(self.descriptor, size)
                 if flags & os.O_CREAT:
@@ -90,34 +95,34 @@ class PartFile(Descriptor):
     ) -> int:
         """Sync the file, then append *bits*, read before this call, to the journal."""
         self._sync(os.fdatasync)
-        with _writing(str(journal.path)):
+        with _map_write_errors(str(journal.path)):
             return journal.append(bits, leaves)
 
     def clear(self, chunks: Iterable[runs.Run], chunk_bytes: int) -> None:
         """Zero *chunks* of stale data before a resend, since the link skips all-zero blocks."""
-        with _writing(self.path):
+        with _map_write_errors(self.path):
             for first, count in chunks:
                 last = min(self.size, (first + count) * chunk_bytes)
-                for begin, end in extents(self.descriptor, first * chunk_bytes, last):
+                for begin, end in data_extents(self.descriptor, first * chunk_bytes, last):
                     for at in range(begin, end, len(_ZEROS)):
                         write_exactly(self.descriptor, memoryview(_ZEROS)[: end - at], at)
 
-    def empty(self) -> None:
+    def discard_data(self) -> None:
         """Discard the partial file's data to free its space, keeping its size."""
-        with _writing(self.path):
+        with _map_write_errors(self.path):
             os.ftruncate(self.descriptor, 0)
             os.ftruncate(self.descriptor, self.size)
 
     def write(self, data: memoryview, offset: int) -> None:
-        with _writing(self.path):
+        with _map_write_errors(self.path):
             write_exactly(self.descriptor, data, offset)
 
-    def locate(self) -> str:
+    def real_path(self) -> str:
         """Return the destination's real path; raises OSError if its directory was removed."""
         directory = os.readlink(f"/proc/self/fd/{self._place.descriptor}")
         return f"{directory.rstrip('/')}/{self._place.name}"
 
-    def open_old(self) -> Descriptor | None:
+    def open_basis(self) -> Descriptor | None:
         """Open the basis file (the one being overwritten), or return None if unreadable."""
         with contextlib.suppress(OSError):
             return open_regular(self._place.name, self._place.descriptor)
@@ -125,7 +130,7 @@ class PartFile(Descriptor):
 
     def set_attributes(self, mode: int, mtime_ns: int) -> int:
         """Set the file's mode and mtime; return the mtime as rounded by the file system."""
-        with _writing(self.path):
+        with _map_write_errors(self.path):
             os.fchmod(self.descriptor, mode & 0o777)
             os.utime(self.descriptor, ns=(mtime_ns, mtime_ns))
             return os.fstat(self.descriptor).st_mtime_ns
@@ -141,22 +146,22 @@ class PartFile(Descriptor):
         # fsync rather than fdatasync: mode and mtime must be durable too.
         self._sync(os.fsync)
         directory, name = self._place.descriptor, self._place.name
-        with _writing(self.path):
-            if overwrite or not self._link(directory, name):
-                check_name(self._place, overwrite=overwrite)
+        with _map_write_errors(self.path):
+            if overwrite or not self._link_into_place(directory, name):
+                check_destination(self._place, overwrite=overwrite)
                 os.rename(self._part, name, src_dir_fd=directory, dst_dir_fd=directory)
             os.fsync(directory)
 
-    def _link(self, directory: int, name: str) -> bool:
+    def _link_into_place(self, directory: int, name: str) -> bool:
         """Move the file into place by hard link, never overwriting; False if links are unsupported."""
         try:
             os.link(
                 self._part, name, src_dir_fd=directory, dst_dir_fd=directory, follow_symlinks=False
             )
         except FileExistsError:
-            found = _look(self._place)
+            found = _lstat(self._place)
             if found is None or not os.path.samestat(found, os.fstat(self.descriptor)):
-                check_name(self._place, overwrite=False)
+                check_destination(self._place, overwrite=False)
                 raise
         except OSError as exc:
             if exc.errno not in _NO_LINKS:
@@ -169,7 +174,7 @@ class PartFile(Descriptor):
 
     def abandon(self) -> None:
         """Delete and close the partial file."""
-        with _writing(self.path), contextlib.suppress(FileNotFoundError):
+        with _map_write_errors(self.path), contextlib.suppress(FileNotFoundError):
             os.unlink(self._part, dir_fd=self._place.descriptor)
         self.close()
 
@@ -178,7 +183,7 @@ class PartFile(Descriptor):
         self._place.close()
 
     def _sync(self, sync: Callable[[int], None]) -> None:
-        with _writing(self.path):
+        with _map_write_errors(self.path):
             if self._failed:
                 raise OSError(errno.EIO, "an earlier sync of this file failed")
             try:
@@ -189,41 +194,43 @@ class PartFile(Descriptor):
                 raise
 
 
-def create_part(place: Place, transfer: bytes, size: int, *, overwrite: bool) -> PartFile:
+def create_partial_file(
+    place: PathHandle, transfer: bytes, size: int, *, overwrite: bool
+) -> PartFile:
     """Create an empty partial file of *size* bytes, replacing this transfer's earlier one.
 
     Raises:
       TargetExistsError: the destination exists and cannot be overwritten.
       TargetWriteError: the file cannot be created.
     """
-    check_name(place, overwrite=overwrite)
-    remove_part(place, transfer)
+    check_destination(place, overwrite=overwrite)
+    remove_partial_file(place, transfer)
     return PartFile(place, transfer, size, os.O_CREAT | os.O_EXCL)
 
 
-def open_part(place: Place, transfer: bytes, size: int) -> PartFile | None:
+def open_partial_file(place: PathHandle, transfer: bytes, size: int) -> PartFile | None:
     """Reopen an interrupted transfer's partial file; None if missing or not this node's."""
-    found = _look(place, part_name(place.name, transfer))
+    found = _lstat(place, partial_file_name(place.name, transfer))
     if found is None or not stat.S_ISREG(found.st_mode) or found.st_uid != os.geteuid():
         return None
     return PartFile(place, transfer, size, 0)
 
 
-def remove_part(place: Place, transfer: bytes) -> None:
+def remove_partial_file(place: PathHandle, transfer: bytes) -> None:
     """Remove the transfer's partial file for *place*, if any."""
-    with _writing(place.path), contextlib.suppress(FileNotFoundError):
-        os.unlink(part_name(place.name, transfer), dir_fd=place.descriptor)
+    with _map_write_errors(place.path), contextlib.suppress(FileNotFoundError):
+        os.unlink(partial_file_name(place.name, transfer), dir_fd=place.descriptor)
 
 
-def found_at(place: Place) -> tuple[int, int] | None:
+def stat_destination(place: PathHandle) -> tuple[int, int] | None:
     """Return the size and mtime (ns) of the destination file, or None if there is none."""
-    found = _look(place)
+    found = _lstat(place)
     if found is None or not stat.S_ISREG(found.st_mode):
         return None
     return found.st_size, found.st_mtime_ns
 
 
-def keep_file(place: Place, mode: int, is_ours: Callable[[int], bool]) -> bool:
+def reuse_file(place: PathHandle, mode: int, is_ours: Callable[[int], bool]) -> bool:
     """Reuse the existing file and set its mode if *is_ours* allows; return whether it worked."""
     with contextlib.suppress(OSError), open_regular(place.name, place.descriptor) as file:
         if is_ours(file.descriptor):
@@ -232,11 +239,11 @@ def keep_file(place: Place, mode: int, is_ours: Callable[[int], bool]) -> bool:
     return False
 
 
-def is_directory(place: Place) -> bool:
+def is_directory(place: PathHandle) -> bool:
     """Return whether the destination is an existing directory."""
     if not place.name:
         return True
-    found = _look(place)
+    found = _lstat(place)
     return found is not None and stat.S_ISDIR(found.st_mode)
 
 
@@ -246,38 +253,38 @@ class Reserve(Record):
     data: Path
     size: int
 
-    def room_at(self, descriptor: int) -> tuple[int, int]:
+    def free_and_reserved(self, descriptor: int) -> tuple[int, int]:
         """Return the free and reserved bytes on *descriptor*'s file system; raises OSError."""
         found = os.fstatvfs(descriptor)
         shared = os.fstat(descriptor).st_dev == os.stat(self.data).st_dev
         return found.f_bavail * found.f_frsize, self.size if shared else 0
 
-    def check(self, place: Place, needed_bytes: int) -> None:
+    def check(self, place: PathHandle, needed_bytes: int) -> None:
         """Raise NoSpaceError unless *needed_bytes* fit in addition to the reserve."""
-        with _writing(place.path):
-            free, kept = self.room_at(place.descriptor)
-        if free < needed_bytes + kept:
-            raise no_room(place.path, f"{needed_bytes} bytes are needed", free, kept)
+        with _map_write_errors(place.path):
+            free, reserved = self.free_and_reserved(place.descriptor)
+        if free < needed_bytes + reserved:
+            raise no_space_error(place.path, f"{needed_bytes} bytes are needed", free, reserved)
 
 
-def no_room(path: str, coming: str, free: int, kept: int) -> NoSpaceError:
+def no_space_error(path: str, demand: str, free: int, reserved: int) -> NoSpaceError:
     return NoSpaceError(
         f"not enough disk space for {path}",
-        why=f"{coming}, and the file system has {free} bytes free"
-        + (f"; {kept} bytes are reserved for the node" if kept else ""),
+        why=f"{demand}, and the file system has {free} bytes free"
+        + (f"; {reserved} bytes are reserved for the node" if reserved else ""),
         remedy="free disk space, or choose another destination",
-        key="resources.min_free_disk_bytes" if kept else "",
+        key="resources.min_free_disk_bytes" if reserved else "",
     )
 
 
-def check_name(place: Place, *, overwrite: bool) -> None:
+def check_destination(place: PathHandle, *, overwrite: bool) -> None:
     """Check that a file may be written at *place*.
 
     Raises:
       TargetExistsError: a directory is there, or a file that may not be overwritten.
       PathDeniedError: a symbolic link or special file is there.
     """
-    found, path = _look(place), place.path
+    found, path = _lstat(place), place.path
     if found is None:
         return
     if stat.S_ISDIR(found.st_mode):
@@ -303,11 +310,11 @@ def check_name(place: Place, *, overwrite: bool) -> None:
 # --- Directories ------------------------------------------------------------------------------
 
 
-def create_directory(place: Place) -> None:
+def create_directory(place: PathHandle) -> None:
     """Create a destination directory if needed; raise TargetExistsError if a file is there."""
-    with _writing(place.path):
+    with _map_write_errors(place.path):
         make_directory(place.descriptor, place.name)
-        found = _look(place)
+        found = _lstat(place)
         if found is None or not stat.S_ISDIR(found.st_mode):
             raise TargetExistsError(
                 f"cannot create directory {place.path}",
@@ -316,9 +323,9 @@ def create_directory(place: Place) -> None:
             )
 
 
-def finish_directory(place: Place, mode: int, mtime_ns: int) -> None:
+def finish_directory(place: PathHandle, mode: int, mtime_ns: int) -> None:
     """Set a completed directory's mode and mtime, keeping an inherited setgid bit."""
-    with _writing(place.path):
+    with _map_write_errors(place.path):
         descriptor = os.open(place.name, _DIRECTORY, dir_fd=place.descriptor)
         with Descriptor(descriptor):
             inherited = os.fstat(descriptor).st_mode & stat.S_ISGID
@@ -331,7 +338,7 @@ def finish_directory(place: Place, mode: int, mtime_ns: int) -> None:
 
 
 @contextmanager
-def _writing(path: str) -> Iterator[None]:
+def _map_write_errors(path: str) -> Iterator[None]:
     try:
         yield
     except OSError as exc:
@@ -342,8 +349,8 @@ def _writing(path: str) -> Iterator[None]:
         ) from exc
 
 
-def _look(place: Place, name: str = "") -> os.stat_result | None:
+def _lstat(place: PathHandle, name: str = "") -> os.stat_result | None:
     """Stat *place*, or its sibling *name*; return None if it does not exist."""
-    with _writing(place.path), contextlib.suppress(FileNotFoundError):
+    with _map_write_errors(place.path), contextlib.suppress(FileNotFoundError):
         return os.stat(name or place.name, dir_fd=place.descriptor, follow_symlinks=False)
     return None

@@ -123,7 +123,7 @@ class Transfer(ABC):
             "skipped": [fault._asdict() for fault in self.skipped],
         }
 
-    def change(self, state: str, why: str = "", remedy: str = "") -> None:
+    def set_state(self, state: str, why: str = "", remedy: str = "") -> None:
         """Set the transfer's state, unless it has ended."""
         if self.ended:
             return
@@ -137,18 +137,20 @@ class Transfer(ABC):
         """End the transfer in the final *state*, unless it has already ended."""
         if self.ended:
             return
-        self.leave_link()
+        self.detach_link()
         self.counters.close()
         self.record = self.record._replace(finished_at=time.time())
         self.current = ""
         if state == "cancelled" and error is None:
             error = TransferCancelledError("the transfer was cancelled")
         self.error = error
-        self.change(state, _reason(error) if error else "", remedy_of(error) if error else "")
+        self.set_state(
+            state, _format_reason(error) if error else "", format_remedy(error) if error else ""
+        )
         TRANSFERS.inc(self.role, state)
         moved = self.counters.totals().bytes_moved
         if self.span is not None:
-            self.span.note(transfer=self.record.id, state=state, moved_bytes=moved)
+            self.span.set_attributes(transfer=self.record.id, state=state, moved_bytes=moved)
             self.span.end(self.why if state == "failed" else "")
         if state == "failed":
             self.log_event(logging.WARNING, f"failed: {error}", bytes=moved)
@@ -160,7 +162,7 @@ class Transfer(ABC):
         facts |= {"transfer": self.record.id, "peer": self.peer, "path": self.destination}
         logger.log(level, "transfer %s", event, extra=facts)
 
-    def use_link(self, link: Link) -> None:
+    def attach_link(self, link: Link) -> None:
         self.link = link
         self._last_link = {
             "mover": link.transport,
@@ -169,13 +171,13 @@ class Transfer(ABC):
         }
         self.counters.begin_attempt(link)
 
-    def leave_link(self) -> None:
+    def detach_link(self) -> None:
         self.counters.end_attempt()
         self.link = None
 
     def add_error(self, path: str, error: NovaCronError) -> None:
         if len(self.errors) < MAX_ERRORS:
-            self.errors.append(FileFault(path, _reason(error)))
+            self.errors.append(FileFault(path, _format_reason(error)))
 
     async def checkpoint(self) -> None:
         """Store the progress of a running transfer, in case the node is killed."""
@@ -212,10 +214,10 @@ class Transfer(ABC):
                     self.log.warning("cannot save the state of a transfer: %s", exc.strerror)
 
 
-def _reason(error: NovaCronError) -> str:
+def _format_reason(error: NovaCronError) -> str:
     return f"{error.what}: {error.why}" if error.why else error.what
 
 
-def remedy_of(error: NovaCronError) -> str:
+def format_remedy(error: NovaCronError) -> str:
     """Return an error's remedy with its configuration key appended."""
     return f"{error.remedy} [{error.key}]".lstrip() if error.key else error.remedy

@@ -23,15 +23,15 @@ from novacron.dwcp.amst.transfers.incoming import Incoming, Pulled
 from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.dwcp.amst.transfers.outgoing import Outgoing
 from novacron.dwcp.amst.transfers.registry import Registry
-from novacron.dwcp.amst.transfers.store import KEPT_ENDED, TransferRecord
+from novacron.dwcp.amst.transfers.store import MAX_ENDED, TransferRecord
 from novacron.dwcp.amst.transfers.transfer import Transfer
-from novacron.dwcp.errors import PathDeniedError, SourceInvalidError, contained
+from novacron.dwcp.errors import PathDeniedError, SourceInvalidError, to_novacron_error
 from novacron.dwcp.messages import MAX_BODY_BYTES
 
 _SAMPLE_SECONDS: Final = 0.5
 _CHECKPOINT_SECONDS: Final = 10.0
 _SWEEP_SECONDS: Final = 600.0
-_STOP_TIMEOUT: Final = 10.0
+_STOP_TIMEOUT_SECONDS: Final = 10.0
 """Time allowed to write the journals; chunks left out are just sent again."""
 _MAX_PULL_BYTES: Final = MAX_BODY_BYTES - (16 << 10)
 """The space for paths in one request, leaving room for its other fields."""
@@ -53,7 +53,7 @@ class Transfers:
           SourceInvalidError, SourceReadError, PathDeniedError: a path cannot be sent.
           NotFoundError, InvalidError: there is no such node, or its name is ambiguous.
         """
-        record = await self._record(node, options)
+        record = await self._new_record(node, options)
         record = record._replace(confined=not anywhere)
         return await self.registry.launch(Outgoing, self.context, record)
 
@@ -71,7 +71,7 @@ class Transfers:
                 why=f"the paths total {size} bytes, and the limit is {_MAX_PULL_BYTES}",
                 remedy="request fewer paths, or their parent directory",
             )
-        record, root = await self._record(node, options), ""
+        record, root = await self._new_record(node, options), ""
         try:
             self.context.confinement.split(options.path)
         except PathDeniedError:
@@ -81,28 +81,33 @@ class Transfers:
         record = record._replace(into=options.into_directory, root=root)
         return await self.registry.launch(Pulled, self.context, record)
 
-    async def _record(self, node: str, options: TransferOptions) -> TransferRecord:
+    async def _new_record(self, node: str, options: TransferOptions) -> TransferRecord:
         peer = await resolve_node(self.context.network, node)
         return TransferRecord(secrets.token_hex(16), peer, time.time(), options)
 
     async def start(self, nursery: trio.Nursery) -> None:
         """Resume stored transfers and start serving requests; raises OSError."""
         context = self.context
-        outgoing, incoming = await trio.to_thread.run_sync(self._load)
+        outgoing, incoming = await trio.to_thread.run_sync(self._load_records)
         await nursery.start(self._run)
         for record in incoming:
             transfer = (Pulled if record.options.paths else Incoming)(context, record)
             transfer.resumed = True
-            transfer.change("waiting", "waiting for the sender to resume")
+            transfer.set_state("waiting", "waiting for the sender to resume")
             self.registry.add(transfer)
         for record in outgoing:
             self.registry.add(Outgoing(context, record))
         for method, handler in self._handlers.methods().items():
             context.network.register_handler(method, handler)
-        for task in (context.bodies.run, context.blocks.run, self._sweep, self._checkpoint):
+        for task in (
+            context.bodies.run,
+            context.blocks.run,
+            self._cleanup_loop,
+            self._checkpoint_loop,
+        ):
             context.start(task)
 
-    def _load(self) -> tuple[list[TransferRecord], list[TransferRecord]]:
+    def _load_records(self) -> tuple[list[TransferRecord], list[TransferRecord]]:
         if not self.context.settings.directories:
             make_directory(Path(self.context.confinement.directories[0]))
         return self.context.outgoing.load(), self.context.incoming.load()
@@ -128,7 +133,7 @@ class Transfers:
         scope, self._scope = self._scope, None
         if scope is None:
             return
-        with trio.move_on_after(_STOP_TIMEOUT, shield=True):
+        with trio.move_on_after(_STOP_TIMEOUT_SECONDS, shield=True):
             async with trio.open_nursery() as nursery:
                 for incoming in self.registry.all(Incoming):
                     if incoming.link is not None:
@@ -141,23 +146,23 @@ class Transfers:
             if not outgoing.ended:
                 await outgoing.save()
 
-    async def _checkpoint(self) -> None:
+    async def _checkpoint_loop(self) -> None:
         while True:
             await trio.sleep(_CHECKPOINT_SECONDS)
             for transfer in self.registry:
                 if transfer.link is not None:
                     await transfer.checkpoint()
 
-    async def _sweep(self) -> None:
+    async def _cleanup_loop(self) -> None:
         """Periodically remove abandoned partial files and old transfer records."""
         while True:
             for transfer in self.registry.all(Incoming):
                 try:
                     await transfer.expire()
                 except Exception as exc:
-                    contained(exc, f"cleaning up transfer {transfer.record.id}")
+                    to_novacron_error(exc, f"cleaning up transfer {transfer.record.id}")
             records = [transfer.record for transfer in self.registry.all(Outgoing)]
-            if len(records) > KEPT_ENDED:
+            if len(records) > MAX_ENDED:
                 with contextlib.suppress(OSError):  # the next start removes them
                     await trio.to_thread.run_sync(self.context.outgoing.prune, records)
             await trio.sleep(_SWEEP_SECONDS)

@@ -49,7 +49,7 @@ class Stamp(Record):
     inode: int
 
     @classmethod
-    def of(cls, found: os.stat_result) -> Stamp:
+    def from_stat(cls, found: os.stat_result) -> Stamp:
         fields = (found.st_size, found.st_mtime_ns, found.st_ctime_ns, found.st_ino)
         # Some file systems exceed SQLite's signed 64 bits. Wrapping keeps different values apart.
         return cls(*((field + (1 << 63)) % (1 << 64) - (1 << 63) for field in fields))
@@ -70,7 +70,7 @@ def pack_places(blocks: Sequence[Block], begin: int) -> bytes:
     packed = bytearray()
     end = begin
     for offset, size, _ in blocks:
-        packed += runs.pack_number(offset - end) + runs.pack_number(size)
+        packed += runs.pack_varint(offset - end) + runs.pack_varint(size)
         end = offset + size
     return bytes(packed)
 
@@ -83,8 +83,8 @@ def unpack_blocks(places: bytes, digests: bytes, begin: int, end: int) -> list[B
     blocks: list[Block] = []
     position = 0
     for index in range(count):
-        gap, position = runs.read_number(places, position)
-        size, position = runs.read_number(places, position)
+        gap, position = runs.read_varint(places, position)
+        size, position = runs.read_varint(places, position)
         offset, begin = begin + gap, begin + gap + size
         if not 0 < size <= SCHEME.maximum:
             raise ValueError(f"invalid block size of {size} bytes")
@@ -107,7 +107,7 @@ class Chunk(Record):
     """The matched ranges, ordered and merged, with file offsets."""
 
 
-def pieces(offset: int, size: int, chunk_bytes: int) -> Iterator[tuple[int, int, int]]:
+def split_by_chunk(offset: int, size: int, chunk_bytes: int) -> Iterator[tuple[int, int, int]]:
     """Split a byte range at chunk boundaries, yielding (chunk, offset, size)."""
     end = offset + size
     while offset < end:
@@ -152,7 +152,7 @@ class Coverage:
         return chunk
 
 
-class Tally:
+class MatchSummary:
     """The sender's summary of which blocks the receiver has, in bounded memory."""
 
     def __init__(self, size: int, chunk_bytes: int) -> None:
@@ -168,13 +168,13 @@ class Tally:
         for index, (offset, size, _) in enumerate(blocks):
             is_held = runs.is_set(held, index)
             self.hits += is_held
-            for chunk, start, length in pieces(offset, size, self._chunk_bytes):
-                self._note(self._coverage.add(chunk, start, length, is_held))
+            for chunk, start, length in split_by_chunk(offset, size, self._chunk_bytes):
+                self._record_chunk(self._coverage.add(chunk, start, length, is_held))
 
     def finish(self, offered: int) -> None:
-        self._note(self._coverage.finish(offered))
+        self._record_chunk(self._coverage.finish(offered))
 
-    def _note(self, chunk: Chunk | None) -> None:
+    def _record_chunk(self, chunk: Chunk | None) -> None:
         if chunk is None:
             return
         if chunk.whole:

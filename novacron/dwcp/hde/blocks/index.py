@@ -26,9 +26,9 @@ from novacron.record import Record
 logger = logging.getLogger("novacron.dwcp.blocks")
 
 FORMAT: Final = 1
-CANDIDATES: Final = 4
+MAX_CANDIDATES: Final = 4
 """Locations returned per block; more would only slow down an index with many duplicates."""
-_BUSY_SECONDS: Final = 5.0
+_BUSY_TIMEOUT_SECONDS: Final = 5.0
 _SCHEMA: Final = """
 PRAGMA auto_vacuum = INCREMENTAL;
 BEGIN;
@@ -57,12 +57,12 @@ class IndexFacts(Record):
     indexed_bytes: int
 
 
-def file_name(tenant: str) -> str:
+def index_file_name(tenant: str) -> str:
     """Return the file name of a tenant's index, hashed to prevent path injection."""
     return hashlib.sha256(b"novacron tenant" + tenant.encode()).hexdigest()[:32] + ".sqlite"
 
 
-def _key(digest: bytes) -> int:
+def _digest_key(digest: bytes) -> int:
     return int.from_bytes(digest[:8], "big", signed=True)
 
 
@@ -74,11 +74,11 @@ class BlockIndex:
         self._connection = connection
         self._lock = threading.RLock()
 
-    def _rows(self, statement: str, *values: object) -> list[Any]:
+    def _query(self, statement: str, *values: object) -> list[Any]:
         with self._lock:
             return self._connection.execute(statement, values).fetchall()
 
-    def _change(self, statement: str, rows: Iterable[Sequence[object]]) -> None:
+    def _execute_many(self, statement: str, rows: Iterable[Sequence[object]]) -> None:
         with self._lock, self._connection:
             self._connection.executemany(statement, rows)
 
@@ -86,29 +86,31 @@ class BlockIndex:
         """Return up to :data:`MAX_CANDIDATES` locations for each block digest."""
         statement = (
             "SELECT f.id, f.path, b.offset, b.size, f.size, f.mtime_ns, f.ctime_ns, f.inode FROM blocks b "
-            f"JOIN files f ON f.id = b.file WHERE b.key = ? LIMIT {CANDIDATES}"
+            f"JOIN files f ON f.id = b.file WHERE b.key = ? LIMIT {MAX_CANDIDATES}"
         )
         return [
             [
                 Location(file, path, Stamp(*stamp), offset, size)
-                for file, path, offset, size, *stamp in self._rows(statement, _key(digest))
+                for file, path, offset, size, *stamp in self._query(statement, _digest_key(digest))
             ]
             for digest in digests
         ]
 
-    def knows(self, path: bytes, stamp: Stamp) -> bool:
+    def is_indexed(self, path: bytes, stamp: Stamp) -> bool:
         """Return whether this version of the file is fully indexed."""
         statement = "SELECT size, mtime_ns, ctime_ns, inode FROM files WHERE path = ? AND whole"
-        return stamp in self._rows(statement, path)
+        return stamp in self._query(statement, path)
 
     @property
     def empty(self) -> bool:
-        return not self._rows("SELECT 1 FROM blocks LIMIT 1")
+        return not self._query("SELECT 1 FROM blocks LIMIT 1")
 
-    def begin(self, path: bytes, stamp: Stamp) -> int:
+    def begin_file(self, path: bytes, stamp: Stamp) -> int:
         """Start indexing a file, replacing any entry for its path; return its id."""
         with self._lock, self._connection:
-            self.forget(file for (file,) in self._rows("SELECT id FROM files WHERE path = ?", path))
+            self.remove_files(
+                file for (file,) in self._query("SELECT id FROM files WHERE path = ?", path)
+            )
             cursor = self._connection.execute(
                 "INSERT INTO files (path, size, mtime_ns, ctime_ns, inode, used_at, blocks, whole) "
                 "VALUES (?, ?, ?, ?, ?, ?, 0, 0)",
@@ -119,61 +121,63 @@ class BlockIndex:
 
     def add(self, file: int, blocks: Iterable[Block]) -> None:
         """Add blocks of *file* to the index, unless the file has been removed from it."""
-        rows = [(_key(digest), file, offset, size) for offset, size, digest in blocks]
+        rows = [(_digest_key(digest), file, offset, size) for offset, size, digest in blocks]
         count = "UPDATE files SET blocks = blocks + ? WHERE id = ?"
         with self._lock, self._connection as connection:
             if connection.execute(count, (len(rows), file)).rowcount:
                 connection.executemany("INSERT OR REPLACE INTO blocks VALUES (?, ?, ?, ?)", rows)
 
-    def complete(self, file: int) -> None:
-        self._change("UPDATE files SET whole = 1 WHERE id = ?", [(file,)])
+    def mark_complete(self, file: int) -> None:
+        self._execute_many("UPDATE files SET whole = 1 WHERE id = ?", [(file,)])
 
     def touch(self, files: Iterable[int]) -> None:
         """Mark *files* as just used."""
-        self._change("UPDATE files SET used_at = ? WHERE id = ?", [(time.time(), f) for f in files])
+        self._execute_many(
+            "UPDATE files SET used_at = ? WHERE id = ?", [(time.time(), f) for f in files]
+        )
 
-    def forget(self, files: Iterable[int]) -> None:
+    def remove_files(self, files: Iterable[int]) -> None:
         with self._lock, self._connection:
             for file in files:
                 self._connection.execute("DELETE FROM blocks WHERE file = ?", (file,))
                 self._connection.execute("DELETE FROM files WHERE id = ?", (file,))
 
-    def forget_blocks(self, locations: Iterable[Location]) -> None:
+    def remove_blocks(self, locations: Iterable[Location]) -> None:
         rows = [(location.file, location.offset) for location in locations]
-        self._change("DELETE FROM blocks WHERE file = ? AND offset = ?", rows)
+        self._execute_many("DELETE FROM blocks WHERE file = ? AND offset = ?", rows)
 
     def evict(self) -> bool:
         """Evict the least recently used file from the index; return whether there was one."""
         with self._lock:
-            rows = self._rows("SELECT id FROM files ORDER BY used_at LIMIT 1")
-            self.forget(file for (file,) in rows)
-            self._shrink()
+            rows = self._query("SELECT id FROM files ORDER BY used_at LIMIT 1")
+            self.remove_files(file for (file,) in rows)
+            self._vacuum()
         return bool(rows)
 
-    def oldest(self) -> float:
+    def oldest_used_at(self) -> float:
         """Return the last use time of the least recently used file; infinity if empty."""
-        [(used_at,)] = self._rows("SELECT min(used_at) FROM files")
+        [(used_at,)] = self._query("SELECT min(used_at) FROM files")
         return float("inf") if used_at is None else float(used_at)
 
     def clear(self) -> None:
         with self._lock, self._connection:
             self._connection.execute("DELETE FROM blocks")
             self._connection.execute("DELETE FROM files")
-        self._shrink()
+        self._vacuum()
 
-    def _shrink(self) -> None:
+    def _vacuum(self) -> None:
         """Return the index's free pages to the file system."""
-        self._rows("PRAGMA incremental_vacuum")
-        self._rows("PRAGMA wal_checkpoint(TRUNCATE)")
+        self._query("PRAGMA incremental_vacuum")
+        self._query("PRAGMA wal_checkpoint(TRUNCATE)")
 
     def size_bytes(self) -> int:
         pragmas = "pragma_page_count, pragma_freelist_count, pragma_page_size"
-        [(size,)] = self._rows(f"SELECT (page_count - freelist_count) * page_size FROM {pragmas}")
+        [(size,)] = self._query(f"SELECT (page_count - freelist_count) * page_size FROM {pragmas}")
         return int(size)
 
-    def facts(self) -> IndexFacts:
-        [(tenant,)] = self._rows("SELECT value FROM facts WHERE name = 'tenant'")
-        [(files, blocks, size)] = self._rows("SELECT count(*), sum(blocks), sum(size) FROM files")
+    def statistics(self) -> IndexFacts:
+        [(tenant,)] = self._query("SELECT value FROM facts WHERE name = 'tenant'")
+        [(files, blocks, size)] = self._query("SELECT count(*), sum(blocks), sum(size) FROM files")
         return IndexFacts(str(tenant), files, blocks or 0, self.size_bytes(), size or 0)
 
     def close(self) -> None:
@@ -191,23 +195,23 @@ def open_index(directory: Path, tenant: str, *, sweep: bool = True) -> BlockInde
     Raises:
       OSError, sqlite3.Error: the directory or the database is inaccessible.
     """
-    path = directory / file_name(tenant)
+    path = directory / index_file_name(tenant)
     make_directory(directory)
     try:
-        return _open(path, tenant, sweep)
+        return _open_database(path, tenant, sweep)
     except (sqlite3.DatabaseError, ValueError) as exc:
         # Subclasses report locking, memory and similar errors, not corruption.
         if isinstance(exc, sqlite3.Error) and type(exc) is not sqlite3.DatabaseError:
             raise
         logger.info("recreating a block index: %s", exc, extra={"path": str(path)})
         remove_index(path)
-        return _open(path, tenant, sweep)
+        return _open_database(path, tenant, sweep)
 
 
-def _open(path: Path, tenant: str, sweep: bool) -> BlockIndex:
+def _open_database(path: Path, tenant: str, sweep: bool) -> BlockIndex:
     facts = {"format": str(FORMAT), "scheme": str(SCHEME.number), "tenant": tenant}
     connection = sqlite3.connect(
-        path, timeout=_BUSY_SECONDS, isolation_level="DEFERRED", check_same_thread=False
+        path, timeout=_BUSY_TIMEOUT_SECONDS, isolation_level="DEFERRED", check_same_thread=False
     )
     try:
         os.chmod(path, 0o600)
@@ -224,7 +228,7 @@ def _open(path: Path, tenant: str, sweep: bool) -> BlockIndex:
         index = BlockIndex(path, connection)
         if sweep:
             parts = connection.execute("SELECT id FROM files WHERE NOT whole").fetchall()
-            index.forget([file for (file,) in parts])
+            index.remove_files([file for (file,) in parts])
     except BaseException:
         connection.close()
         raise
@@ -237,14 +241,16 @@ def remove_index(path: Path) -> None:
         path.with_name(path.name + end).unlink(missing_ok=True)
 
 
-def tenant_of(path: Path) -> str | None:
+def read_tenant(path: Path) -> str | None:
     """Return the tenant of the index at *path*; None if it is unreadable or was renamed."""
     try:
-        connection = sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=_BUSY_SECONDS)
+        connection = sqlite3.connect(
+            f"file:{path}?mode=ro", uri=True, timeout=_BUSY_TIMEOUT_SECONDS
+        )
         with contextlib.closing(connection):
             row = connection.execute("SELECT value FROM facts WHERE name = 'tenant'").fetchone()
     except sqlite3.Error:
         return None
-    if row is None or file_name(str(row[0])) != path.name:
+    if row is None or index_file_name(str(row[0])) != path.name:
         return None
     return str(row[0])

@@ -16,8 +16,8 @@ import trio
 
 from novacron.config.schema import HdeSettings
 from novacron.dwcp.chunks import Descriptor, open_regular, take
+from novacron.dwcp.hde.blocks.chunking import BATCH_BLOCKS, Chunker, iter_blocks
 from novacron.dwcp.hde.blocks.core import MAX_BLOCKS, Stamp
-from novacron.dwcp.hde.blocks.cutting import BATCH_BLOCKS, Cut, blocks_of
 from novacron.errors import DwcpError, UnavailableError
 from novacron.observe import Counter, Gauge
 
@@ -29,11 +29,11 @@ logger = logging.getLogger("novacron.dwcp.blocks")
 
 MAX_TENANTS: Final = 64
 """Beyond this, the least recently used index is deleted."""
-MAX_QUEUE: Final = 256
+MAX_QUEUED_FILES: Final = 256
 """Files waiting to be indexed; further ones are skipped, which only slows a later transfer."""
 _ROW_BYTES: Final = 56
 """The measured index size per block, including B-tree overhead."""
-_REST: Final = 1.0
+_SLEEP_RATIO: Final = 1.0
 """Sleep time relative to each batch's run time, which caps indexing at half a CPU."""
 
 
@@ -57,7 +57,7 @@ class BlockLibrary:
         self,
         directory: Path,
         settings: HdeSettings,
-        cut: Cut | None,
+        cut: Chunker | None,
         why: str = "",
         *,
         sweep: bool = True,
@@ -69,7 +69,7 @@ class BlockLibrary:
         self._directory = directory
         self._indexes: dict[str, BlockIndex] = {}
         self._lock = threading.RLock()
-        self._queue, self._queued = trio.open_memory_channel[tuple[str, str]](MAX_QUEUE)
+        self._queue, self._queued = trio.open_memory_channel[tuple[str, str]](MAX_QUEUED_FILES)
         self._waiting = 0
         self._skipped = 0
         self._indexed = 0
@@ -86,7 +86,7 @@ class BlockLibrary:
     # For transfers ---------------------------------------------------------------------------
 
     @contextmanager
-    def index_of(self, tenant: str, *, make: bool = False) -> Iterator[BlockIndex | None]:
+    def tenant_index(self, tenant: str, *, create: bool = False) -> Iterator[BlockIndex | None]:
         """Yield a tenant's index, or None if it is unusable or missing without *create*. Blocks.
 
         An SQLite error in the ``with`` block is logged and suppressed: transfers need no index.
@@ -96,7 +96,7 @@ class BlockLibrary:
         from novacron.dwcp.hde.blocks.index import remove_index
 
         try:
-            index = self._open(tenant, make)
+            index = self._get_index(tenant, create)
         except (OSError, sqlite3.Error) as exc:
             logger.warning("cannot open the block index: %s", exc)
             index = None
@@ -114,19 +114,19 @@ class BlockLibrary:
                 with contextlib.suppress(OSError):
                     remove_index(index.path)
 
-    def _open(self, tenant: str, make: bool) -> BlockIndex | None:
-        from novacron.dwcp.hde.blocks.index import file_name, open_index, remove_index
+    def _get_index(self, tenant: str, create: bool) -> BlockIndex | None:
+        from novacron.dwcp.hde.blocks.index import index_file_name, open_index, remove_index
 
         with self._lock:
             if tenant not in self._indexes and not self._closed:
-                if not (self._directory / file_name(tenant)).exists():
-                    if not make:
+                if not (self._directory / index_file_name(tenant)).exists():
+                    if not create:
                         return None
-                    self._make_room(remove_index)
+                    self._evict_tenants(remove_index)
                 self._indexes[tenant] = open_index(self._directory, tenant, sweep=self._sweep)
             return self._indexes.get(tenant)
 
-    def _make_room(self, remove: Callable[[Path], None]) -> None:
+    def _evict_tenants(self, remove: Callable[[Path], None]) -> None:
         """Remove the oldest indexes until there is room for one more tenant."""
         found = sorted(self._directory.glob("*.sqlite"), key=lambda path: -path.stat().st_mtime)
         for path in found[MAX_TENANTS - 1 :]:
@@ -135,7 +135,7 @@ class BlockLibrary:
                     self._indexes.pop(tenant).close()
             remove(path)
 
-    def offer(self, tenant: str, path: str, size: int) -> None:
+    def queue_file(self, tenant: str, path: str, size: int) -> None:
         """Queue a received file for indexing."""
         if self.usable and size >= self.settings.dedup_min_bytes:
             try:
@@ -163,9 +163,9 @@ class BlockLibrary:
         path: str,
         *,
         descriptor: int | None = None,
-        gently: bool = True,
-        most: int | None = None,
-        go_on: Callable[[], bool] = lambda: True,
+        throttle: bool = True,
+        max_bytes: int | None = None,
+        should_continue: Callable[[], bool] = lambda: True,
     ) -> None:
         """Index the file at the absolute *path* for *tenant*, unless it is already indexed.
 
@@ -177,9 +177,9 @@ class BlockLibrary:
         Raises:
           OSError, EOFError: the file is unreadable or not a regular file.
         """
-        batches = self._index_batches(tenant, path, descriptor, most)
+        batches = self._index_batches(tenant, path, descriptor, max_bytes)
         try:
-            while go_on():
+            while should_continue():
                 began = trio.current_time()
                 count = await trio.to_thread.run_sync(
                     lambda: next(batches, 0), limiter=self.threads
@@ -188,45 +188,47 @@ class BlockLibrary:
                     break
                 self._indexed += count
                 INDEXED.inc(by=count)
-                if gently and count == BATCH_BLOCKS:
-                    await trio.sleep((trio.current_time() - began) * _REST)
+                if throttle and count == BATCH_BLOCKS:
+                    await trio.sleep((trio.current_time() - began) * _SLEEP_RATIO)
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(batches.close)
-        await trio.to_thread.run_sync(self._bound, limiter=self.threads)
+        await trio.to_thread.run_sync(self._enforce_size_limit, limiter=self.threads)
 
     def _index_batches(
-        self, tenant: str, path: str, descriptor: int | None, most: int | None
+        self, tenant: str, path: str, descriptor: int | None, max_bytes: int | None
     ) -> Generator[int, None, None]:
         """Index a file one batch per step, yielding each batch's block count. Blocks."""
         with open_regular(path) if descriptor is None else Descriptor(os.dup(descriptor)) as file:
-            stamp = Stamp.of(os.fstat(file.descriptor))
+            stamp = Stamp.from_stat(os.fstat(file.descriptor))
             if self.cut is None or stamp.size < self.settings.dedup_min_bytes:
                 return
-            size = stamp.size if most is None else min(most, stamp.size)
+            size = stamp.size if max_bytes is None else min(max_bytes, stamp.size)
             # One file may use half of the total index size.
             max_blocks = max(MAX_BLOCKS, self.settings.index_max_bytes // 2 // _ROW_BYTES)
-            blocks = islice(blocks_of(file.descriptor, size, self.cut), max_blocks)
-            with self.index_of(tenant, make=True) as index:
-                if index is None or index.knows(os.fsencode(path), stamp):
+            blocks = islice(iter_blocks(file.descriptor, size, self.cut), max_blocks)
+            with self.tenant_index(tenant, create=True) as index:
+                if index is None or index.is_indexed(os.fsencode(path), stamp):
                     return
-                number = index.begin(os.fsencode(path), stamp)
+                number = index.begin_file(os.fsencode(path), stamp)
                 while batch := take(blocks, BATCH_BLOCKS):
                     index.add(number, batch)
                     yield len(batch)
-                if Stamp.of(os.fstat(file.descriptor)) != stamp:  # modified while being indexed
-                    index.forget([number])
+                if (
+                    Stamp.from_stat(os.fstat(file.descriptor)) != stamp
+                ):  # modified while being indexed
+                    index.remove_files([number])
                 elif size == stamp.size:
-                    index.complete(number)
+                    index.mark_complete(number)
 
-    def _bound(self) -> None:
+    def _enforce_size_limit(self) -> None:
         """Evict least recently used files until the indexes fit their size limit. Blocks."""
         import sqlite3
 
         try:
             with self._lock:
-                while (size := self._measure()) > self.settings.index_max_bytes:
-                    oldest = min(self._indexes.values(), key=lambda index: index.oldest())
+                while (size := self._total_size()) > self.settings.index_max_bytes:
+                    oldest = min(self._indexes.values(), key=lambda index: index.oldest_used_at())
                     if not oldest.evict():
                         break
                 self._size_bytes = size
@@ -234,13 +236,13 @@ class BlockLibrary:
             logger.warning("cannot enforce the size limit of the block indexes: %s", exc)
         INDEX_BYTES.set(self._size_bytes)
 
-    def _measure(self) -> int:
+    def _total_size(self) -> int:
         """Open all block indexes and return their total size in bytes."""
-        from novacron.dwcp.hde.blocks.index import open_index, tenant_of
+        from novacron.dwcp.hde.blocks.index import open_index, read_tenant
 
         known = {index.path for index in self._indexes.values()}
         for path in self._directory.glob("*.sqlite"):
-            if path not in known and (tenant := tenant_of(path)) is not None:
+            if path not in known and (tenant := read_tenant(path)) is not None:
                 self._indexes[tenant] = open_index(self._directory, tenant, sweep=self._sweep)
         return sum(index.size_bytes() for index in self._indexes.values())
 
@@ -252,7 +254,7 @@ class BlockLibrary:
 
         try:
             with self._lock:
-                self._measure()
+                self._total_size()
                 yield self._indexes
         except (OSError, sqlite3.Error) as exc:
             raise BlockIndexError(
@@ -261,10 +263,10 @@ class BlockLibrary:
                 remedy="stop the node and delete the indexes; the next transfers will not be deduplicated",
             ) from exc
 
-    def facts(self) -> list[IndexFacts]:
+    def index_statistics(self) -> list[IndexFacts]:
         """Return the statistics of each block index. Blocks; raises BlockIndexError."""
         with self._all_indexes() as indexes:
-            return [index.facts() for index in indexes.values()]
+            return [index.statistics() for index in indexes.values()]
 
     def clear(self, tenant: str | None) -> None:
         """Empty the block index of *tenant*, or all if None. Blocks; raises BlockIndexError."""
@@ -272,7 +274,7 @@ class BlockLibrary:
             for name, index in indexes.items():
                 if tenant in (None, name):
                     index.clear()
-        self._bound()
+        self._enforce_size_limit()
 
     def statistics(self) -> dict[str, Any]:
         return {

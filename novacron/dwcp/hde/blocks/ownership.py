@@ -12,23 +12,23 @@ import hashlib
 import os
 from typing import Final
 
-_MARK: Final = "user.novacron.tenant"
-_NO_MARKS: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EPERM})
+_XATTR: Final = "user.novacron.tenant"
+_XATTR_UNSUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EPERM})
 """The errors of file systems without extended attributes."""
 
 
-def mark(descriptor: int, tenant: str) -> None:
+def label_file(descriptor: int, tenant: str) -> None:
     """Label a file as owned by *tenant*, if the file system supports extended attributes."""
     with contextlib.suppress(OSError):
-        os.setxattr(descriptor, _MARK, mark_of(tenant))
+        os.setxattr(descriptor, _XATTR, tenant_label(tenant))
 
 
-def mark_of(tenant: str) -> bytes:
+def tenant_label(tenant: str) -> bytes:
     """Return the label of *tenant*: a hash, so that it does not reveal the name."""
     return hashlib.sha256(b"novacron tenant mark" + tenant.encode()).hexdigest()[:32].encode()
 
 
-def is_of(descriptor: int, tenant: str, *, default: str, indexed: bool) -> bool:
+def belongs_to(descriptor: int, tenant: str, *, default: str, indexed: bool) -> bool:
     """Return whether a file belongs to *tenant*, which may then read its content.
 
     Args:
@@ -36,8 +36,8 @@ def is_of(descriptor: int, tenant: str, *, default: str, indexed: bool) -> bool:
       indexed: The file is in *tenant*'s index; decides if extended attributes are unsupported.
     """
     try:
-        return os.getxattr(descriptor, _MARK) == mark_of(tenant)
+        return os.getxattr(descriptor, _XATTR) == tenant_label(tenant)
     except OSError as exc:
         if exc.errno == errno.ENODATA:
             return tenant == default
-        return exc.errno in _NO_MARKS and indexed
+        return exc.errno in _XATTR_UNSUPPORTED and indexed

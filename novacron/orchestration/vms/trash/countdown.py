@@ -13,7 +13,7 @@ from pydantic import Field
 from novacron.vm.spec import Stored
 
 MAX_CLOCK_DRIFT_SECONDS: Final = 30.0
-MIN_FIRST_SECONDS: Final = 86400.0
+MIN_INITIAL_SECONDS: Final = 86400.0
 """Minimum time left for a newly seen entry, which may come from a node with another clock."""
 
 
@@ -37,7 +37,7 @@ class Countdown(Stored):
             clock_seconds is not None
             and abs(clock_seconds - elapsed_seconds) <= MAX_CLOCK_DRIFT_SECONDS
         )
-        least = min(MIN_FIRST_SECONDS, retention_seconds) if steady else retention_seconds
+        least = min(MIN_INITIAL_SECONDS, retention_seconds) if steady else retention_seconds
         return Countdown(
             seconds_left={
                 id: self.seconds_left[id] - elapsed_seconds

@@ -134,13 +134,13 @@ def with_snapshot(vm: Vm, snapshot: Snapshot | None) -> Vm:
 
 def without_snapshot(vm: Vm, snapshot_id: str) -> Vm:
     """Return *vm* without the snapshot, whose children are reattached to its parent."""
-    gone = next((one for one in vm.snapshots if one.id == snapshot_id), None)
-    if gone is None:
+    removed = next((one for one in vm.snapshots if one.id == snapshot_id), None)
+    if removed is None:
         return vm
     rest = tuple(
-        one.model_copy(update={"parent": gone.parent}) if one.parent == snapshot_id else one
+        one.model_copy(update={"parent": removed.parent}) if one.parent == snapshot_id else one
         for one in vm.snapshots
         if one.id != snapshot_id
     )
-    current = gone.parent if vm.current == snapshot_id else vm.current
+    current = removed.parent if vm.current == snapshot_id else vm.current
     return vm.model_copy(update={"snapshots": rest, "current": current})

@@ -42,7 +42,7 @@ async def salvage(
             disk = Disk(
                 name=re.split(r"[._]", top.name)[0],
                 pool=pool_name,
-                file=trash.with_vm(top.name, vm_id),
+                file=trash.path_in_vm(top.name, vm_id),
                 size_bytes=top.size_bytes,
                 image=image_ids.get(base.backing_image),
                 slot=BOOT_DISK_SLOT,

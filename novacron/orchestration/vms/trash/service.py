@@ -14,17 +14,17 @@ from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put
 from novacron.orchestration.containment import contained
 from novacron.orchestration.requests import OfTrashEntry, RestoreTrashEntry
-from novacron.orchestration.stored_records import load_records
-from novacron.orchestration.tasks.queue import Task, TaskContext, Tasks
-from novacron.orchestration.tasks.record import TaskArguments
 from novacron.orchestration.vms.disks import Disks
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.restores import Restores
 from novacron.orchestration.vms.snapshots import Snapshots
 from novacron.orchestration.vms.trash.countdown import Countdown
 from novacron.orchestration.vms.trash.entries import Entry, entries_of_folder
-from novacron.orchestration.vms.trash.revival import Revival
+from novacron.orchestration.vms.trash.recovery import FolderRecovery
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of
+from novacron.tasks.queue import Task, TaskContext, Tasks
+from novacron.tasks.record import TaskArguments
+from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
 from novacron.vm.spec import new_id
 from novacron.vm.storage import trash
@@ -68,7 +68,7 @@ class Trash:
         snapshots: Snapshots,
         restores: Restores,
         disks: Disks,
-        revival: Revival,
+        revival: FolderRecovery,
         node_name: str,
         may_be_shared: Callable[[Pool], Awaitable[bool]],
     ) -> None:
@@ -101,7 +101,7 @@ class Trash:
         left = self._countdown.seconds_left.get(entry.id)
         if left is not None and self._counted_at is not None:
             view["expires_at"] = time.time() + left - (trio.current_time() - self._counted_at)
-        if self._pools.absent(pools_of(entry)) is None:
+        if self._pools.absence_error(pools_of(entry)) is None:
             with contextlib.suppress(VmError):
                 view["used_bytes"] = await self._used_bytes(entry)
         return view
@@ -115,7 +115,7 @@ class Trash:
         for disk in entry.disks:
             file = disk.file
             if folder is not None:
-                file = trash.within(folder.directories.get(disk.pool, ""), file)
+                file = trash.path_in_directory(folder.directories.get(disk.pool, ""), file)
             used += await driver_for(self._pools, disk.pool).used_bytes([file])
         return used
 
@@ -142,23 +142,23 @@ class Trash:
         elif entry.vm is not None and entry.snapshot is not None:
             await self._restores.check(entry.vm, entry.snapshot)
         return await self._tasks.enqueue(
-            arguments, _subject(entry), caller=caller, holds=holds, resumes=True
+            arguments, _task_subject(entry), caller=caller, holds=holds, resumes=True
         )
 
     async def _restore(self, context: TaskContext, arguments: RestoreEntryTask) -> None:
-        entry = self._held(arguments.entry, arguments.holder)
+        entry = self._find_unchanged_entry(arguments.entry, arguments.holder)
         if entry.kind == "vm":
-            await self._revival.as_vm(context, entry, arguments.new_id, arguments.name)
+            await self._revival.restore_as_vm(context, entry, arguments.new_id, arguments.name)
         elif entry.kind == "disk":
             await self._disks.reattach(context, entry, arguments.name)
         elif entry.folder is not None:
-            await self._revival.as_files(context, entry.folder)
+            await self._revival.restore_files(context, entry.folder)
         else:
             assert entry.vm is not None
             assert entry.snapshot is not None
             await self._restores.run(context, entry.vm, entry.snapshot)
 
-    def _held(self, entry_id: str, holder_id: str) -> Entry:
+    def _find_unchanged_entry(self, entry_id: str, holder_id: str) -> Entry:
         entry = self._store.find(entry_id)
         if entry.holder_id != holder_id:
             raise VmConflictError(
@@ -178,15 +178,15 @@ class Trash:
         gone = tuple((disk.pool, disk.file) for disk in entry.disks)
         arguments = PurgeEntryTask(entry=entry.id, holder=entry.holder_id, gone=gone)
         return await self._tasks.enqueue(
-            arguments, _subject(entry), caller=caller, holds=[entry.holder_id], resumes=True
+            arguments, _task_subject(entry), caller=caller, holds=[entry.holder_id], resumes=True
         )
 
     async def _purge(self, context: TaskContext, arguments: PurgeEntryTask) -> None:
         # A resumed task may have removed the record, and not yet the files.
         if context.task.attempts == 1 or self._store.has(arguments.entry):
-            entry = self._held(arguments.entry, arguments.holder)
+            entry = self._find_unchanged_entry(arguments.entry, arguments.holder)
             log.info("purging %s", entry.describe())
-        if (vm := self._inventory.machines.get(arguments.holder)) is not None:
+        if (vm := self._inventory.vms.get(arguments.holder)) is not None:
             await self._snapshots.remove(context, vm, arguments.entry, arguments.gone)
             return
         with trio.CancelScope(shield=True):
@@ -222,19 +222,19 @@ class Trash:
                     body = self._countdown.model_dump_json()
                     await self._records.apply(Put(COUNTDOWN_RECORD, "node", None, body))
             for entry in entries:
-                if self._is_due(entry):
+                if self._should_purge(entry):
                     self._retry_at[entry.id] = now + PURGE_RETRY_SECONDS
-                    with contained("purge an expired trash entry", _subject(entry)):
+                    with contained("purge an expired trash entry", _task_subject(entry)):
                         await self._enqueue_purge(entry, "")
             await trio.sleep(interval)
 
-    def _is_due(self, entry: Entry) -> bool:
+    def _should_purge(self, entry: Entry) -> bool:
         if self._countdown.seconds_left[entry.id] > 0 or entry.id in self._retry_at:
             return False
         move = entry.vm.move if entry.vm and not entry.folder else None
         migrating = move is not None and move.state != "arrived"
-        return not migrating and self._pools.absent(pools_of(entry)) is None
+        return not migrating and self._pools.absence_error(pools_of(entry)) is None
 
 
-def _subject(entry: Entry) -> str:
+def _task_subject(entry: Entry) -> str:
     return entry.vm.name if entry.vm else "orphaned files"

@@ -11,8 +11,6 @@ import trio
 
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
-from novacron.orchestration.references import find
-from novacron.orchestration.stored_records import UnreadableRecord, load_records
 from novacron.orchestration.vms.inventory import Inventory, images_of
 from novacron.orchestration.vms.trash.entries import (
     Entry,
@@ -25,6 +23,8 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.salvage import salvage
+from novacron.tasks.references import find
+from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.spec import Disk, Displaced, DisplacedBy, Image, Vm, new_id
@@ -68,7 +68,7 @@ class TrashStore:
 
     def entries(self) -> list[Entry]:
         """Return all trash entries, oldest first."""
-        found = [one for vm in self._inventory.machines.values() for one in entries_of_vm(vm)]
+        found = [one for vm in self._inventory.vms.values() for one in entries_of_vm(vm)]
         found += [one for folder in self._folders.values() for one in entries_of_folder(folder)]
         # Until a trashed VM's record is dropped, both it and the folder list the same entries.
         unique = {entry.id: entry for entry in reversed(found)}
@@ -107,37 +107,37 @@ class TrashStore:
                 return True
         return False
 
-    async def in_place(self, vm: Vm) -> bool:
+    async def has_directories(self, vm: Vm) -> bool:
         """Return whether the directory of *vm* exists in each of its pools."""
         return all([await driver_for(self._pools, name).has_vm(vm.id) for name in pools_of_vm(vm)])
 
     # --- Adding ------------------------------------------------------------------------------
 
-    def mark(self, reason: DisplacedBy) -> Displaced:
+    def new_marker(self, reason: DisplacedBy) -> Displaced:
         """Return the reason and expiry time for an entry that goes to the trash now."""
         return Displaced(reason=reason, expires_at=time.time() + self.retention_seconds)
 
-    async def keep_vm(self, vm: Vm, reason: DisplacedBy) -> list[Entry]:
+    async def add_vm(self, vm: Vm, reason: DisplacedBy) -> list[Entry]:
         """Move the files of the stopped *vm* to the trash; call before dropping its record.
 
         Needs no free space, and is safe to repeat. Raises VmError if a pool is unavailable.
         """
-        state = displaced_state(vm, new_id(), self.mark(reason))
-        return await self._keep(with_snapshot(vm, state), pools_of_vm(vm))
+        state = displaced_state(vm, new_id(), self.new_marker(reason))
+        return await self._move_vm_files(with_snapshot(vm, state), pools_of_vm(vm))
 
-    async def keep_entries(self, vm: Vm) -> list[Entry]:
+    async def add_entries_of(self, vm: Vm) -> list[Entry]:
         """Move the trash entries of a VM that is being deleted to a folder that outlives it."""
         rest = vm
         for snapshot in vm.visible_snapshots():
             rest = without_snapshot(rest, snapshot.id)
-        entries = await self._keep(rest.model_copy(update={"disks": ()}), pools_of_vm(vm))
+        entries = await self._move_vm_files(rest.model_copy(update={"disks": ()}), pools_of_vm(vm))
         for folder in list(self._folders.values()):
             if folder.vm is not None and folder.vm.id == vm.id and not folder.vm.disks:
                 await self._prune(folder, [one.id for one in vm.visible_snapshots()])
         return entries
 
-    async def _keep(self, vm: Vm, pool_names: Iterable[str]) -> list[Entry]:
-        pools = await self.available(pool_names)
+    async def _move_vm_files(self, vm: Vm, pool_names: Iterable[str]) -> list[Entry]:
+        pools = await self.require_pools(pool_names)
         folder_id, directories = new_id(), {}
         async with self._moving:
             # Record last: an earlier record could claim the directory of a VM that has returned.
@@ -157,9 +157,9 @@ class TrashStore:
                 )
         return entries
 
-    async def keep_orphans(self, pool_name: str, paths: Sequence[str]) -> list[Entry]:
+    async def add_orphans(self, pool_name: str, paths: Sequence[str]) -> list[Entry]:
         """Move orphaned *paths*, relative to the pool, to the trash. Raises VmError."""
-        [pool] = await self.available([pool_name])
+        [pool] = await self.require_pools([pool_name])
         entries, files = [], []
         async with self._moving:
             for path in paths:
@@ -177,7 +177,7 @@ class TrashStore:
                     directories={pool.name: directory},
                     created_at=time.time(),
                     files=tuple(files),
-                    displaced=self.mark("orphan"),
+                    displaced=self.new_marker("orphan"),
                 )
                 entries += await self._add(folder)
                 for file in files:
@@ -198,7 +198,7 @@ class TrashStore:
             if not pool.shared and await self._unrecorded(pool) and not await may_be_shared(pool):
                 own.append(pool)
         async with self._moving:
-            groups: list[tuple[trash.Found, dict[str, str]]] = []
+            groups: list[tuple[trash.TrashedVm, dict[str, str]]] = []
             for pool in own:
                 for found in await self._unrecorded(pool):
                     for first, directories in groups:
@@ -211,11 +211,11 @@ class TrashStore:
             for found, directories in groups:
                 if found.vm_name:
                     await self._adopt(found.vm_id, found.vm_name, directories, "fail-over")
-                elif found.vm_id not in self._inventory.machines:
+                elif found.vm_id not in self._inventory.vms:
                     # While the VM has a record, the operation that began the move will repeat it.
                     await self._adopt(found.vm_id, "", directories, "orphan")
 
-    async def _unrecorded(self, pool: Pool) -> list[trash.Found]:
+    async def _unrecorded(self, pool: Pool) -> list[trash.TrashedVm]:
         recorded = {folder.directories.get(pool.name) for folder in self._folders.values()}
         return [
             found
@@ -228,7 +228,7 @@ class TrashStore:
         self, vm_id: str, name: str, directories: dict[str, str], reason: DisplacedBy
     ) -> list[Entry]:
         images = list(self._inventory.images.values())
-        vm = await salvage(self._pools, images, vm_id, name, directories, self.mark(reason))
+        vm = await salvage(self._pools, images, vm_id, name, directories, self.new_marker(reason))
         folder = Folder(id=new_id(), directories=directories, created_at=time.time(), vm=vm)
         return await self._add(folder)
 
@@ -236,20 +236,20 @@ class TrashStore:
         await self._save(folder)
         entries = entries_of_folder(folder)
         for entry in entries:
-            announce(entry)
+            log_trashed(entry)
         return entries
 
     async def _save(self, folder: Folder) -> None:
         with trio.CancelScope(shield=True):
             await self._records.apply(Put(FOLDER_RECORD, folder.id, None, folder.model_dump_json()))
             self._folders[folder.id] = folder
-            self._changed(folder.id)
+            self._notify_changed(folder.id)
 
     # --- Removing - ------------------------------------------------------------------------------
 
     async def purge(self, folder: Folder, entry_id: str) -> None:
         """Delete an entry of *folder* and the files that no other entry needs. Idempotent."""
-        pools = await self.available(folder.directories)
+        pools = await self.require_pools(folder.directories)
         if folder.vm is not None and any(one.id != entry_id for one in entries_of_folder(folder)):
             rest = folder.model_copy(update={"vm": without_snapshot(folder.vm, entry_id)})
             await self._save(rest)
@@ -264,9 +264,9 @@ class TrashStore:
     def forget(self, folder_id: str) -> None:
         """Drop a folder from memory after its record has been removed."""
         self._folders.pop(folder_id, None)
-        self._changed(folder_id)
+        self._notify_changed(folder_id)
 
-    def _changed(self, folder_id: str) -> None:
+    def _notify_changed(self, folder_id: str) -> None:
         for callback in self.on_change:
             callback(folder_id)
 
@@ -277,7 +277,7 @@ class TrashStore:
             files = [disk.file for disk in kept if disk.pool == name]
             await trash.prune(self._pools.get(name), directory, files, snapshots_dropped)
 
-    async def available(self, names: Iterable[str]) -> list[Pool]:
+    async def require_pools(self, names: Iterable[str]) -> list[Pool]:
         """Return the named pools. Raises VmError if one is unavailable."""
         pools = [self._pools.get(name) for name in sorted(names)]
         for pool in pools:
@@ -296,7 +296,7 @@ def pools_of(entry: Entry) -> set[str]:
     return set(entry.folder.directories) if entry.folder else {disk.pool for disk in entry.disks}
 
 
-def announce(entry: Entry) -> None:
+def log_trashed(entry: Entry) -> None:
     log.warning(
         "created %s; restore it with `novacron trash restore %s`",
         entry.describe(),

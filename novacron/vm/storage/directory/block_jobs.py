@@ -12,25 +12,25 @@ from novacron.vm.errors import VmCapacityError, VmError, VmUnresponsiveError
 from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, RunningVm, close_unused_files
 from novacron.vm.storage.qemu_img import Progress
 
-JOB = "merge"
+JOB_ID = "merge"
 POLL_INTERVAL_SECONDS = 0.05
 CANCEL_SECONDS = 5.0
 
 
-async def copy(
+async def run_copy_phase(
     guest: RunningVm, command: str, arguments: Mapping[str, Any], progress: Progress | None
 ) -> None:
     """Run ``block-stream`` or ``block-commit``; :func:`finalize` then changes the chain."""
     # Without auto-dismiss, the job's error is still available when it is polled.
-    options = {"job-id": JOB, "auto-dismiss": False, "auto-finalize": False}
+    options = {"job-id": JOB_ID, "auto-dismiss": False, "auto-finalize": False}
     await guest.execute(command, {**options, **arguments}, within=DISK_TIMEOUT_SECONDS)
-    await _wait(guest, ("ready", "pending"), progress)
+    await _wait_for_status(guest, ("ready", "pending"), progress)
 
 
 async def complete(guest: RunningVm) -> None:
     """Complete an active block commit while the guest is paused."""
-    await guest.execute("job-complete", {"id": JOB})
-    await _wait(guest, ("pending",), None)
+    await guest.execute("job-complete", {"id": JOB_ID})
+    await _wait_for_status(guest, ("pending",), None)
 
 
 async def flush(guest: RunningVm, node: str) -> None:
@@ -45,27 +45,27 @@ async def flush(guest: RunningVm, node: str) -> None:
         raise VmError(f"cannot flush a disk of {guest.name}", why=refusal.strip())
 
 
-async def finish(guest: RunningVm, dropped_node: str) -> None:
+async def finalize(guest: RunningVm, dropped_node: str) -> None:
     """Finalize the merge job, which drops the merged node from the chain, and close its file."""
-    await guest.execute("job-finalize", {"id": JOB}, within=DISK_TIMEOUT_SECONDS)
-    await _wait(guest, ("concluded",), None)
+    await guest.execute("job-finalize", {"id": JOB_ID}, within=DISK_TIMEOUT_SECONDS)
+    await _wait_for_status(guest, ("concluded",), None)
     await cancel(guest)
-    await close(guest, dropped_node)
+    await close_node(guest, dropped_node)
 
 
-async def close(guest: RunningVm, node: str) -> None:
+async def close_node(guest: RunningVm, node: str) -> None:
     """Close a block node from QEMU's command line; others close by themselves."""
-    await _try(guest, "blockdev-del", {"node-name": node})
+    await _execute_ignoring_errors(guest, "blockdev-del", {"node-name": node})
     await close_unused_files(guest)
 
 
 async def cancel(guest: RunningVm) -> None:
     """Cancel and dismiss the merge job, if there is one."""
-    while (job := await _job(guest)) is not None:
+    while (job := await _query_job(guest)) is not None:
         if job["status"] == "concluded":
-            await guest.execute("job-dismiss", {"id": JOB})
+            await guest.execute("job-dismiss", {"id": JOB_ID})
             return
-        await _try(guest, "job-cancel", {"id": JOB})
+        await _execute_ignoring_errors(guest, "job-cancel", {"id": JOB_ID})
         await trio.sleep(POLL_INTERVAL_SECONDS)
 
 
@@ -80,7 +80,9 @@ async def cancelled_on_error(guest: RunningVm) -> AsyncIterator[None]:
         raise
 
 
-async def _try(guest: RunningVm, command: str, arguments: Mapping[str, Any]) -> None:
+async def _execute_ignoring_errors(
+    guest: RunningVm, command: str, arguments: Mapping[str, Any]
+) -> None:
     try:
         await guest.execute(command, arguments, within=DISK_TIMEOUT_SECONDS)
     except VmUnresponsiveError:
@@ -89,14 +91,16 @@ async def _try(guest: RunningVm, command: str, arguments: Mapping[str, Any]) -> 
         return
 
 
-async def _job(guest: RunningVm) -> dict[str, Any] | None:
-    return next((job for job in await guest.execute("query-jobs") if job["id"] == JOB), None)
+async def _query_job(guest: RunningVm) -> dict[str, Any] | None:
+    return next((job for job in await guest.execute("query-jobs") if job["id"] == JOB_ID), None)
 
 
-async def _wait(guest: RunningVm, states: tuple[str, ...], progress: Progress | None) -> None:
+async def _wait_for_status(
+    guest: RunningVm, states: tuple[str, ...], progress: Progress | None
+) -> None:
     delay_seconds = POLL_INTERVAL_SECONDS / 16
     while True:
-        job = await _job(guest) or {"error": "the block job was cancelled"}
+        job = await _query_job(guest) or {"error": "the block job was cancelled"}
         if "error" in job:
             full = "No space left" in job["error"] or "quota" in job["error"]
             raise (VmCapacityError if full else VmError)(

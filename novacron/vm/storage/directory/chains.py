@@ -26,13 +26,13 @@ class Link(Record):
     header: qcow2.Header
 
 
-def reference(overlay: str, backing: str) -> str:
+def backing_reference(overlay: str, backing: str) -> str:
     """Return the backing file name that *overlay* stores for *backing*; both are pool-relative."""
     directory, file = posixpath.split(backing)
     return file if directory == posixpath.dirname(overlay) else f"../../{backing}"
 
 
-def resolve(overlay: str, reference: str) -> str:
+def resolve_backing(overlay: str, reference: str) -> str:
     """Return the pool-relative path of a backing file name stored in *overlay*."""
     return reference and posixpath.normpath(posixpath.join(posixpath.dirname(overlay), reference))
 
@@ -50,35 +50,35 @@ def read_chain(pool: Pool, name: str) -> list[Link]:
     while name:
         is_image = posixpath.dirname(name) == "images" and name != top
         if name in links or not (is_image or posixpath.dirname(name) == posixpath.dirname(top)):
-            raise _foreign(pool, top, name)
-        if not Path(os.path.realpath(pool.place(name))).is_relative_to(root):
-            raise _foreign(pool, top, os.path.realpath(pool.place(name)))
-        if not pool.place(name).exists():
-            raise missing(pool, name)
+            raise _escape_error(pool, top, name)
+        if not Path(os.path.realpath(pool.path_of(name))).is_relative_to(root):
+            raise _escape_error(pool, top, os.path.realpath(pool.path_of(name)))
+        if not pool.path_of(name).exists():
+            raise missing_error(pool, name)
         if is_image:
             break
-        header = qcow2.read_header(pool.place(name))
+        header = qcow2.read_header(pool.path_of(name))
         if header.has_data_file:
-            raise _foreign(pool, top, "an external data file")
+            raise _escape_error(pool, top, "an external data file")
         links[name] = Link(name, header)
-        name = resolve(name, header.backing)
+        name = resolve_backing(name, header.backing)
         if posixpath.dirname(name) != "images" and header.backing_format not in ("", "qcow2"):
-            raise _foreign(pool, top, name)
+            raise _escape_error(pool, top, name)
     return list(links.values())
 
 
 def read_tree(pool: Pool, directory: str) -> dict[str, str]:
     """Map each qcow2 file in *directory* to its backing file there, or to an empty name."""
     tree = {}
-    for path in sorted(pool.place(directory).glob("*.qcow2")):
+    for path in sorted(pool.path_of(directory).glob("*.qcow2")):
         name = f"{directory}/{path.name}"
         with contextlib.suppress(FileNotFoundError):
-            backing = resolve(name, qcow2.read_header(path).backing)
+            backing = resolve_backing(name, qcow2.read_header(path).backing)
             tree[name] = backing if posixpath.dirname(backing) == directory else ""
     return tree
 
 
-def to_shorten(pool: Pool, links: list[Link]) -> list[Link]:
+def links_to_shorten(pool: Pool, links: list[Link]) -> list[Link]:
     """Return the links whose backing names must be shortened to stay within PATH_MAX."""
     long = [link for link in links if link.header.backing.startswith(long_prefix(link.name))]
     path_bytes = len(str(pool.path)) + sum(len(long_prefix(link.name)) for link in long)
@@ -89,14 +89,14 @@ def long_prefix(name: str) -> str:
     return f"../../{posixpath.dirname(name)}/"
 
 
-def missing(pool: Pool, name: str) -> VmNotFoundError:
+def missing_error(pool: Pool, name: str) -> VmNotFoundError:
     return VmNotFoundError(
         f"volume {name} is missing from pool {pool.name}",
         remedy="run `novacron pool check` to list the missing files",
     )
 
 
-def _foreign(pool: Pool, name: str, other: str) -> VmInvalidError:
+def _escape_error(pool: Pool, name: str, other: str) -> VmInvalidError:
     return VmInvalidError(
         f"cannot use volume {name}",
         why=f"the backing chain leads to {other}, which is neither an overlay of this VM "

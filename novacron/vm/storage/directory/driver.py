@@ -16,7 +16,7 @@ from typing import Any, BinaryIO
 import trio
 
 from novacron.durable import fsync_directory
-from novacron.text import readable
+from novacron.text import format_size
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmInvalidError, VmUnavailableError
 from novacron.vm.spec import Image
@@ -38,11 +38,17 @@ from novacron.vm.storage.driver import (
     VolumeInfo,
     VolumeOwner,
 )
-from novacron.vm.storage.images import image_file
-from novacron.vm.storage.incoming import receive
+from novacron.vm.storage.images.incoming import receive
+from novacron.vm.storage.images.store import image_file
 from novacron.vm.storage.pools import publish, sync
 from novacron.vm.storage.qemu_img import Progress
-from novacron.vm.storage.volumes import THIN, Volume, check_growth, directory_of, rounded
+from novacron.vm.storage.volumes import (
+    EMPTY_VOLUME_BYTES,
+    Volume,
+    check_growth,
+    directory_of,
+    round_disk_size,
+)
 
 
 class DirectoryDriver(PoolDriver):
@@ -54,7 +60,7 @@ class DirectoryDriver(PoolDriver):
 
     @contextlib.asynccontextmanager
     async def _creating(self, name: str, size_bytes: int, what: str) -> AsyncIterator[Path]:
-        await self._pools.require(self.pool, size_bytes, what)
+        await self._pools.require_space(self.pool, size_bytes, what)
         async with self._changing(), files.creating(self.pool, name) as path:
             yield path
 
@@ -62,8 +68,8 @@ class DirectoryDriver(PoolDriver):
 
     async def create(self, name: str, size_bytes: int, first_bytes: bytes = b"") -> int:
         what = "create an empty disk"
-        size_bytes = rounded(size_bytes, what)
-        async with self._creating(name, THIN, "an empty disk") as path:
+        size_bytes = round_disk_size(size_bytes, what)
+        async with self._creating(name, EMPTY_VOLUME_BYTES, "an empty disk") as path:
             if first_bytes:
                 raw = path.with_suffix(".raw")
                 async with await trio.open_file(raw, "wb") as file:
@@ -82,16 +88,16 @@ class DirectoryDriver(PoolDriver):
         progress: Progress | None = None,
     ) -> int:
         what = f"create a disk from image {image.name}"
-        size = image.size_bytes if size_bytes is None else rounded(size_bytes, what)
+        size = image.size_bytes if size_bytes is None else round_disk_size(size_bytes, what)
         if size < image.size_bytes:
             raise VmInvalidError(
                 f"cannot {what}",
-                why=f"the requested {readable(size)} is less than the image's {readable(image.size_bytes)}",
-                remedy=f"request at least {readable(image.size_bytes)}",
+                why=f"the requested {format_size(size)} is less than the image's {format_size(image.size_bytes)}",
+                remedy=f"request at least {format_size(image.size_bytes)}",
             )
         if image.pool == self.pool.name:
-            backing = chains.reference(name, image_file(image))
-            async with self._creating(name, THIN, "a new disk") as path:
+            backing = chains.backing_reference(name, image_file(image))
+            async with self._creating(name, EMPTY_VOLUME_BYTES, "a new disk") as path:
                 await qemu_img.create(path, size, backing=backing, format=image.format, what=what)
             return size
         # A file must not depend on another pool, which may be unavailable.
@@ -105,10 +111,10 @@ class DirectoryDriver(PoolDriver):
     async def _image_path(self, image: Image) -> Path:
         pool = self._pools.get(image.pool)
         await self._pools.require_present([pool.name])
-        return pool.place(image_file(image))
+        return pool.path_of(image_file(image))
 
     async def create_overlay(self, name: str, backing: str, size_bytes: int = 0) -> None:
-        async with self._creating(name, THIN, "a new overlay") as path:
+        async with self._creating(name, EMPTY_VOLUME_BYTES, "a new overlay") as path:
             links = await trio.to_thread.run_sync(chains.read_chain, self.pool, backing)
             if len(links) >= (limit := self.capabilities.max_chain_length):
                 raise VmConflictError(
@@ -119,7 +125,7 @@ class DirectoryDriver(PoolDriver):
             await qemu_img.create(
                 path,
                 size_bytes or links[0].header.size_bytes,
-                backing=chains.reference(name, backing),
+                backing=chains.backing_reference(name, backing),
                 format="qcow2",
                 what="create an overlay",
             )
@@ -133,9 +139,9 @@ class DirectoryDriver(PoolDriver):
     ) -> None:
         what, origin = "copy a disk", self._pools.get(source.pool)
         await self._pools.require_present([origin.name])
-        links = await merging.openable(origin, source.name)
+        links = await merging.prepare_chain(origin, source.name)
         names = [link.name for link in links]
-        base = chains.resolve(names[-1], links[-1].header.backing)
+        base = chains.resolve_backing(names[-1], links[-1].header.backing)
         if image and source.pool == self.pool.name == image.pool and base == image_file(image):
             size = await files.used_bytes(origin, names)
             async with self._creating(name, size, "a copy of a disk") as path:
@@ -148,19 +154,19 @@ class DirectoryDriver(PoolDriver):
         size = await files.used_bytes(origin, [*names, base] if base else names)
         async with self._creating(name, size, "a copy of a disk") as path:
             await qemu_img.convert(
-                origin.place(source.name), path, format="qcow2", what=what, progress=progress
+                origin.path_of(source.name), path, format="qcow2", what=what, progress=progress
             )
 
     @contextlib.asynccontextmanager
     async def as_qcow2(self, name: str) -> AsyncIterator[Path]:
-        links = await merging.openable(self.pool, name)
+        links = await merging.prepare_chain(self.pool, name)
         names = [link.name for link in links]
-        base = chains.resolve(names[-1], links[-1].header.backing)
+        base = chains.resolve_backing(names[-1], links[-1].header.backing)
         size = await files.used_bytes(self.pool, [*names, base] if base else names)
-        await self._pools.require(self.pool, size, "a compressed copy of a disk")
-        path = self.pool.new_place()
+        await self._pools.require_space(self.pool, size, "a compressed copy of a disk")
+        path = self.pool.new_temp_path()
         try:
-            source = self.pool.place(name)
+            source = self.pool.path_of(name)
             await qemu_img.convert(
                 source, path, format="qcow2", compressed=True, what="copy a disk"
             )
@@ -170,16 +176,16 @@ class DirectoryDriver(PoolDriver):
                 await trio.Path(path).unlink(missing_ok=True)
 
     async def resize(self, name: str, size_bytes: int, guest: RunningVm | None = None) -> int:
-        what, path = "resize the disk", self.pool.place(name)
-        size_bytes = rounded(size_bytes, what)
+        what, path = "resize the disk", self.pool.path_of(name)
+        size_bytes = round_disk_size(size_bytes, what)
         async with self._changing():
             # QEMU writes a new size to the header at once, and block_resize would shrink without asking.
             check_growth((await self.info(name)).size_bytes, size_bytes)
             if guest is not None:
-                arguments = {"node-name": await self._open_node(guest, name), "size": size_bytes}
+                arguments = {"node-name": await self._require_node(guest, name), "size": size_bytes}
                 await guest.execute("block_resize", arguments, within=DISK_TIMEOUT_SECONDS)
             else:
-                await merging.openable(self.pool, name)
+                await merging.prepare_chain(self.pool, name)
                 await qemu_img.resize(path, size_bytes, format="qcow2", what=what)
             await trio.to_thread.run_sync(sync, path)
         return size_bytes
@@ -203,32 +209,36 @@ class DirectoryDriver(PoolDriver):
         await block_jobs.cancel(guest)
         merger = merging.Merger(self._pools, self.pool, directory_of(vm_id), owner, None)
         async with self._changing():
-            await merger.follow_qemu(written)
+            await merger.reconcile(written)
 
     async def has_unmerged(self, vm_id: str, needed: Collection[str]) -> bool:
         tree = await self.list_volumes(vm_id)
-        marked = await trio.to_thread.run_sync(merging.marked, self.pool, directory_of(vm_id))
+        marked = await trio.to_thread.run_sync(
+            merging.marked_overlays, self.pool, directory_of(vm_id)
+        )
         return bool(marked or merging.plan_merges(tree, needed))
 
     # --- Any volume ------------------------------------------------------------------------------
 
     async def exists(self, name: str) -> bool:
-        return await trio.Path(self.pool.place(name)).exists()
+        return await trio.Path(self.pool.path_of(name)).exists()
 
     async def info(self, name: str) -> VolumeInfo:
         def read() -> VolumeInfo:
-            path = self.pool.place(name)
+            path = self.pool.path_of(name)
             status = path.stat()
             used, stored = status.st_blocks * 512, status.st_size
             if path.suffix != ".qcow2":
                 return VolumeInfo(used, stored, stored)
             header = qcow2.read_header(path)
-            return VolumeInfo(used, stored, header.size_bytes, chains.resolve(name, header.backing))
+            return VolumeInfo(
+                used, stored, header.size_bytes, chains.resolve_backing(name, header.backing)
+            )
 
         try:
             return await trio.to_thread.run_sync(read)
         except FileNotFoundError:
-            raise chains.missing(self.pool, name) from None
+            raise chains.missing_error(self.pool, name) from None
 
     async def used_bytes(self, names: Iterable[str]) -> int:
         return await files.used_bytes(self.pool, names)
@@ -244,7 +254,7 @@ class DirectoryDriver(PoolDriver):
         def search() -> list[str]:
             found = set()
             for path in chain(
-                self.pool.machines.glob("*/*.qcow2"), self.pool.path.glob("trash/*/*.qcow2")
+                self.pool.vms.glob("*/*.qcow2"), self.pool.path.glob("trash/*/*.qcow2")
             ):
                 with contextlib.suppress(FileNotFoundError, VmInvalidError):
                     if qcow2.read_header(path).backing == f"../../{name}":
@@ -282,7 +292,7 @@ class DirectoryDriver(PoolDriver):
     def _directory(self, vm_id: str) -> Path:
         if not re.fullmatch(r"[0-9A-Za-z-]+", vm_id):
             raise ValueError(f"{vm_id!r} is not a valid VM id")
-        return self.pool.place(directory_of(vm_id))
+        return self.pool.path_of(directory_of(vm_id))
 
     # --- Records ---------------------------------------------------------------------------------
 
@@ -307,20 +317,20 @@ class DirectoryDriver(PoolDriver):
     async def prepare(self, name: str, guest: RunningVm | None = None) -> None:
         if guest is None:
             async with self._changing():
-                await merging.openable(self.pool, name)
+                await merging.prepare_chain(self.pool, name)
             return
         links = await trio.to_thread.run_sync(chains.read_chain, self.pool, name)
-        for link in chains.to_shorten(self.pool, links):
+        for link in chains.links_to_shorten(self.pool, links):
             arguments = {
-                "device": await self._open_node(guest, name),
-                "image-node-name": await self._open_node(guest, link.name),
+                "device": await self._require_node(guest, name),
+                "image-node-name": await self._require_node(guest, link.name),
                 "backing-file": os.path.basename(link.header.backing),
             }
             await guest.execute("change-backing-file", arguments, within=DISK_TIMEOUT_SECONDS)
 
     async def is_locked(self, name: str) -> bool:
         return await self._pools.in_thread(
-            self.pool, lambda pool: qcow2.is_in_use(pool.place(name))
+            self.pool, lambda pool: qcow2.is_in_use(pool.path_of(name))
         )
 
     async def acquire_locks(self, guest: RunningVm, nodes: Collection[str]) -> bool:
@@ -330,18 +340,18 @@ class DirectoryDriver(PoolDriver):
         return await image_locks.acquire(guest, nodes, is_in_use)
 
     def blockdev(self, name: str, format: str = "qcow2") -> dict[str, Any]:
-        file = {"driver": "file", "filename": str(self.pool.place(name)), "discard": "unmap"}
+        file = {"driver": "file", "filename": str(self.pool.path_of(name)), "discard": "unmap"}
         return {"driver": format, "file": file}
 
     def host_files(self, name: str) -> list[str]:
-        return [str(self.pool.place(name))]
+        return [str(self.pool.path_of(name))]
 
     async def node_name(self, guest: RunningVm, name: str) -> str | None:
         return (await block_nodes.open_files(guest)).get(
-            block_nodes.file_key(self.pool.place(name))
+            block_nodes.file_key(self.pool.path_of(name))
         )
 
-    async def _open_node(self, guest: RunningVm, name: str) -> str:
+    async def _require_node(self, guest: RunningVm, name: str) -> str:
         if (node := await self.node_name(guest, name)) is None:
             raise VmConflictError(
                 f"cannot change a disk of {guest.name}",
@@ -352,15 +362,15 @@ class DirectoryDriver(PoolDriver):
 
     async def switch_action(self, guest: RunningVm, current: str, overlay: str) -> dict[str, Any]:
         # QEMU's own node names begin with a character that it refuses from others.
-        node, path = f"layer-{secrets.token_hex(8)}", str(self.pool.place(overlay))
+        node, path = f"layer-{secrets.token_hex(8)}", str(self.pool.path_of(overlay))
         data = {
-            "node-name": await self._open_node(guest, current),
+            "node-name": await self._require_node(guest, current),
             "snapshot-file": path,
             "snapshot-node-name": node,
             "format": "qcow2",
             "mode": "existing",
         }
-        block_nodes.announce(guest, node, path)
+        block_nodes.register_node(guest, node, path)
         return {"type": "blockdev-snapshot-sync", "data": data}
 
     # --- Bytes -----------------------------------------------------------------------------------
@@ -368,9 +378,9 @@ class DirectoryDriver(PoolDriver):
     @contextlib.asynccontextmanager
     async def read_stored(self, name: str) -> AsyncIterator[AsyncIterator[bytes]]:
         try:
-            file = await trio.open_file(self.pool.place(name), "rb")
+            file = await trio.open_file(self.pool.path_of(name), "rb")
         except FileNotFoundError:
-            raise chains.missing(self.pool, name) from None
+            raise chains.missing_error(self.pool, name) from None
 
         async def read() -> AsyncGenerator[bytes]:
             while data := await file.read(MIB):
@@ -388,30 +398,30 @@ class DirectoryDriver(PoolDriver):
         backing: str = "",
         image: Image | None = None,
     ) -> StagedVolume:
-        place = self.pool.new_place()
+        place = self.pool.new_temp_path()
         path = place / os.path.basename(name)
         is_disk = path.suffix == ".qcow2"
-        came = await receive(self._pools, self.pool, chunks, path.name, size=stored_bytes)
+        received = await receive(self._pools, self.pool, chunks, path.name, size=stored_bytes)
         try:
             async with self._changing():
                 await trio.Path(place).mkdir(0o700)
-                await trio.Path(came.path).rename(path)
+                await trio.Path(received.path).rename(path)
                 if is_disk:
                     await self._rebase_received(path, name, backing, image)
         except BaseException:
             with trio.CancelScope(shield=True), contextlib.suppress(OSError):
-                await trio.Path(came.path).unlink()
+                await trio.Path(received.path).unlink()
             await files.remove_tree(place)
             raise
 
-        async def give_name() -> None:
+        async def publish_volume() -> None:
             async with self._changing():
                 await trio.to_thread.run_sync(
                     partial(publish, self.pool, path, name, written=is_disk)
                 )
             await files.remove_tree(place)
 
-        return StagedVolume(give_name, partial(files.remove_tree, place))
+        return StagedVolume(publish_volume, partial(files.remove_tree, place))
 
     async def _rebase_received(
         self, path: Path, name: str, backing: str, image: Image | None
@@ -421,18 +431,20 @@ class DirectoryDriver(PoolDriver):
             raise VmInvalidError(f"cannot {what}", why="the overlay uses an external data file")
         rename = partial(qemu_img.rebase, path, checked=False, what=what)
         if backing or image is None:
-            await rename(backing and chains.reference(name, backing), format="qcow2")
+            await rename(backing and chains.backing_reference(name, backing), format="qcow2")
         elif image.pool == self.pool.name:
-            await rename(chains.reference(name, image_file(image)), format=image.format)
+            await rename(chains.backing_reference(name, image_file(image)), format=image.format)
         else:
             await rename(str(await self._image_path(image)), format=image.format)
-            await self._pools.require(self.pool, image.file_bytes, f"a copy of image {image.name}")
+            await self._pools.require_space(
+                self.pool, image.file_bytes, f"a copy of image {image.name}"
+            )
             await qemu_img.rebase(path, "", format="", what=what)
 
     async def open_file(self, name: str, *, create: bool = False) -> BinaryIO:
         def open_it() -> BinaryIO:
             opener = partial(os.open, mode=0o600)
-            return open(self.pool.place(name), "xb" if create else "rb", 0, opener=opener)
+            return open(self.pool.path_of(name), "xb" if create else "rb", 0, opener=opener)
 
         if create:
             await self._pools.check(self.pool)
@@ -442,13 +454,13 @@ class DirectoryDriver(PoolDriver):
         except VmUnavailableError:
             if create or await self.exists(name):
                 raise
-            raise chains.missing(self.pool, name) from None
+            raise chains.missing_error(self.pool, name) from None
 
     async def read_file(self, name: str) -> bytes:
         try:
-            return await trio.Path(self.pool.place(name)).read_bytes()
+            return await trio.Path(self.pool.path_of(name)).read_bytes()
         except FileNotFoundError:
-            raise chains.missing(self.pool, name) from None
+            raise chains.missing_error(self.pool, name) from None
 
     async def write_file(self, name: str, content: bytes) -> None:
         async with self._changing(), files.creating(self.pool, name, replace=True) as path:

@@ -45,7 +45,7 @@ async def creating(pool: Pool, name: str, *, replace: bool = False) -> AsyncIter
     It is as deep in the pool as the final path, so that ``../../images/FILE`` resolves from it too.
     Raises VmConflictError if the name exists and *replace* is false.
     """
-    place = pool.new_place()
+    place = pool.new_temp_path()
     await trio.to_thread.run_sync(place.mkdir, 0o700)
     try:
         path = place / os.path.basename(name)
@@ -63,11 +63,11 @@ async def remove_tree(path: Path) -> None:
 
 
 async def remove(pool: Pool, name: str) -> None:
-    await trio.to_thread.run_sync(remove_durably, pool.place(name))
+    await trio.to_thread.run_sync(remove_durably, pool.path_of(name))
 
 
 async def used_bytes(pool: Pool, names: Iterable[str]) -> int:
-    paths = [pool.place(name) for name in names]
+    paths = [pool.path_of(name) for name in names]
 
     def add_up() -> int:
         total = 0

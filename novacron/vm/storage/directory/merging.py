@@ -16,7 +16,7 @@ import trio
 
 from novacron.durable import fsync_directory
 from novacron.record import Record
-from novacron.text import readable
+from novacron.text import format_size
 from novacron.units import MIB
 from novacron.vm.errors import VmCapacityError, VmConflictError
 from novacron.vm.storage import block_nodes, qemu_img
@@ -26,11 +26,11 @@ from novacron.vm.storage.driver import VolumeOwner
 from novacron.vm.storage.pools import Pool, Pools, sync
 from novacron.vm.storage.qemu_img import Progress
 
-MARKER = ".merged"
+MARKER_SUFFIX = ".merged"
 """Marks a committed overlay, so that it is deleted even after a crash, once no record names it."""
 CHEAP_STREAM_BYTES = 256 * MIB
 """A live commit renames a snapshot's volume, which is not worth it to save copying this much."""
-WHAT = "merge overlays"
+ACTION = "merge overlays"
 
 
 class Merge(Record):
@@ -79,10 +79,10 @@ def plan_merges(tree: Mapping[str, str], needed: Collection[str]) -> list[Merge]
     ]
 
 
-def marked(pool: Pool, directory: str) -> set[str]:
+def marked_overlays(pool: Pool, directory: str) -> set[str]:
     """Return the overlays that are marked as committed. Blocks."""
-    markers = pool.place(directory).glob(f"*{MARKER}")
-    return {f"{directory}/{path.name.removesuffix(MARKER)}" for path in markers}
+    markers = pool.path_of(directory).glob(f"*{MARKER_SUFFIX}")
+    return {f"{directory}/{path.name.removesuffix(MARKER_SUFFIX)}" for path in markers}
 
 
 class Merger:
@@ -101,14 +101,14 @@ class Merger:
         self._directory = directory
         self._owner = owner
         self._progress = progress
-        self._handed_down: set[str] = set()
+        self._committed: set[str] = set()
         self._tree: dict[str, str] = {}
         self._nodes: dict[str, str] = {}
         """The files that the VM's QEMU has open, with their block nodes."""
 
     async def run(self, discarded: Collection[str], *, delete_only: bool) -> None:
         while True:
-            await self._delete(discarded)
+            await self._delete_unneeded(discarded)
             if delete_only:
                 return
             refusal = None
@@ -116,7 +116,7 @@ class Merger:
                 try:
                     await self._merge(merge)
                     break
-                except _NoRoomError as exc:
+                except _NoSpaceError as exc:
                     # Another merge may free the space.
                     refusal = exc
             else:
@@ -124,52 +124,52 @@ class Merger:
                     raise refusal
                 return
 
-    async def follow_qemu(self, written: Collection[str]) -> None:
+    async def reconcile(self, written: Collection[str]) -> None:
         """Update the VM's record to name the files that QEMU is really writing to."""
-        await self._read()
+        await self._load_tree()
         for name in written:
             backing = self._tree.get(name, "")
             unopened = not self._nodes.keys() & overlays_of(self._tree).get(backing, ())
             if backing in self._nodes and unopened and backing not in self._owner.needed():
-                await self._hand_down(Merge(backing, name))
-        if self._handed_down:
-            await self._delete(())
+                await self._record_commit(Merge(backing, name))
+        if self._committed:
+            await self._delete_unneeded(())
 
-    async def _read(self) -> None:
+    async def _load_tree(self) -> None:
         self._tree = await trio.to_thread.run_sync(chains.read_tree, self._pool, self._directory)
         guest = self._owner.guest
         opened = await block_nodes.open_files(guest) if guest is not None else {}
-        names = {*self._tree, *await trio.to_thread.run_sync(self._images)}
-        paths = {name: block_nodes.file_key(self._pool.place(name)) for name in names}
+        names = {*self._tree, *await trio.to_thread.run_sync(self._base_images)}
+        paths = {name: block_nodes.file_key(self._pool.path_of(name)) for name in names}
         self._nodes = {name: opened[path] for name, path in paths.items() if path in opened}
 
-    def _images(self) -> list[str]:
+    def _base_images(self) -> list[str]:
         roots = [name for name, backing in self._tree.items() if not backing]
-        references = {name: qcow2.read_header(self._pool.place(name)).backing for name in roots}
-        return [chains.resolve(name, one) for name, one in references.items() if one]
+        references = {name: qcow2.read_header(self._pool.path_of(name)).backing for name in roots}
+        return [chains.resolve_backing(name, one) for name, one in references.items() if one]
 
-    async def _delete(self, discarded: Collection[str]) -> None:
-        await self._read()
-        committed = await trio.to_thread.run_sync(marked, self._pool, self._directory)
+    async def _delete_unneeded(self, discarded: Collection[str]) -> None:
+        await self._load_tree()
+        committed = await trio.to_thread.run_sync(marked_overlays, self._pool, self._directory)
         doomed = plan_deletions(
-            self._tree, self._owner.needed(), {*discarded, *committed, *self._handed_down}
+            self._tree, self._owner.needed(), {*discarded, *committed, *self._committed}
         )
         if (guest := self._owner.guest) is not None and self._nodes.keys() & doomed:
             for name in reversed(doomed):
                 if name in self._nodes:
-                    await block_jobs.close(guest, self._nodes[name])
-            await self._read()
+                    await block_jobs.close_node(guest, self._nodes[name])
+            await self._load_tree()
         for name in doomed:
             await self._check_unused(name)
         for name in doomed:
             await files.remove(self._pool, name)
             del self._tree[name]
         for name in committed:
-            await files.remove(self._pool, name + MARKER)
+            await files.remove(self._pool, name + MARKER_SUFFIX)
 
     async def _check_unused(self, name: str) -> None:
         """Raise VmConflictError if a QEMU has the overlay open; the records may be stale."""
-        path = self._pool.place(name)
+        path = self._pool.path_of(name)
         if name in self._nodes or await trio.to_thread.run_sync(qcow2.is_in_use, path):
             raise VmConflictError(
                 f"cannot delete the overlay {name}",
@@ -187,7 +187,7 @@ class Merger:
         elif upper not in self._nodes:
             # The guest writes to a file that the record does not name.
             raise VmConflictError(
-                f"cannot {WHAT} of {guest.name}",
+                f"cannot {ACTION} of {guest.name}",
                 why=f"QEMU has {lower} open, but not its overlay {upper}",
                 remedy=f"novacron vm restart {guest.name}",
             )
@@ -204,7 +204,7 @@ class Merger:
 
     async def _should_commit(self, merge: Merge, stream_up_to_bytes: int = 0) -> bool:
         """Choose commit over stream if it copies less. Raises _NoSpaceError if neither fits."""
-        lower, upper = (self._pool.place(name) for name in merge)
+        lower, upper = (self._pool.path_of(name) for name in merge)
         lower_bytes, upper_bytes = [await files.used_bytes(self._pool, [name]) for name in merge]
         free_bytes = (await self._pools.space(self._pool)).free_bytes
         commit = lower_bytes >= max(upper_bytes, stream_up_to_bytes)
@@ -214,25 +214,25 @@ class Merger:
         by_commit = await trio.to_thread.run_sync(partial(growth, upper, lower, overwrite=True))
         by_stream = await trio.to_thread.run_sync(partial(growth, lower, upper, overwrite=False))
         if min(by_commit, by_stream) > free_bytes:
-            raise _NoRoomError(
-                f"not enough space to {WHAT} in pool {self._pool.name}",
-                why=f"the merge temporarily needs {readable(min(by_commit, by_stream))}, but only "
-                f"{readable(free_bytes)} is free",
+            raise _NoSpaceError(
+                f"not enough space to {ACTION} in pool {self._pool.name}",
+                why=f"the merge temporarily needs {format_size(min(by_commit, by_stream))}, but only "
+                f"{format_size(free_bytes)} is free",
                 remedy="free space in the pool; the merge is retried automatically",
             )
         return by_commit <= by_stream
 
     async def _backing_of(self, name: str) -> tuple[str, str]:
         """Return the pool-relative path and the format of the backing file of *name*."""
-        header = await trio.to_thread.run_sync(qcow2.read_header, self._pool.place(name))
-        return chains.resolve(name, header.backing), header.backing_format or "qcow2"
+        header = await trio.to_thread.run_sync(qcow2.read_header, self._pool.path_of(name))
+        return chains.resolve_backing(name, header.backing), header.backing_format or "qcow2"
 
     # --- Files that no QEMU has open ---------------------------------------------------------------
 
     async def _commit_offline(self, merge: Merge) -> None:
-        lower, upper = (self._pool.place(name) for name in merge)
-        await openable(self._pool, merge.upper)
-        await qemu_img.commit(upper, what=WHAT, progress=self._progress)
+        lower, upper = (self._pool.path_of(name) for name in merge)
+        await prepare_chain(self._pool, merge.upper)
+        await qemu_img.commit(upper, what=ACTION, progress=self._progress)
 
         def replace_upper() -> None:
             # The merged file takes the overlay's name, so no record and no other overlay changes.
@@ -243,12 +243,12 @@ class Merger:
         await trio.to_thread.run_sync(replace_upper)
 
     async def _stream_offline(self, merge: Merge) -> None:
-        await openable(self._pool, merge.upper)
+        await prepare_chain(self._pool, merge.upper)
         backing, format = await self._backing_of(merge.lower)
-        upper = self._pool.place(merge.upper)
-        reference = backing and chains.reference(merge.upper, backing)
+        upper = self._pool.path_of(merge.upper)
+        reference = backing and chains.backing_reference(merge.upper, backing)
         await qemu_img.rebase(
-            upper, reference, format=format, in_use=True, what=WHAT, progress=self._progress
+            upper, reference, format=format, in_use=True, what=ACTION, progress=self._progress
         )
         await trio.to_thread.run_sync(sync, upper)
         await files.remove(self._pool, merge.lower)
@@ -258,24 +258,24 @@ class Merger:
     async def _stream_live(self, guest: RunningVm, merge: Merge) -> None:
         arguments = {"device": self._nodes[merge.upper]}
         if backing := (await self._backing_of(merge.lower))[0]:
-            reference = chains.reference(merge.upper, backing)
+            reference = chains.backing_reference(merge.upper, backing)
             arguments |= {"base-node": self._nodes[backing], "backing-file": reference}
-        await block_jobs.copy(guest, "block-stream", arguments, self._progress)
+        await block_jobs.run_copy_phase(guest, "block-stream", arguments, self._progress)
         await block_jobs.flush(guest, self._nodes[merge.upper])
-        await block_jobs.finish(guest, self._nodes[merge.lower])
-        await trio.to_thread.run_sync(sync, self._pool.place(merge.upper))
+        await block_jobs.finalize(guest, self._nodes[merge.lower])
+        await trio.to_thread.run_sync(sync, self._pool.path_of(merge.upper))
         await files.remove(self._pool, merge.lower)
 
     async def _commit_active(self, guest: RunningVm, merge: Merge) -> None:
         """Commit the active overlay, pausing the guest while the record switches files."""
         lower, upper = (self._nodes[name] for name in merge)
         arguments = {"device": upper, "base-node": lower}
-        await block_jobs.copy(guest, "block-commit", arguments, self._progress)
+        await block_jobs.run_copy_phase(guest, "block-commit", arguments, self._progress)
         async with self._owner.paused():
             await block_jobs.complete(guest)
-            await block_jobs.finish(guest, upper)
-            await self._hand_down(merge)
-        await guest.learn_disks()
+            await block_jobs.finalize(guest, upper)
+            await self._record_commit(merge)
+        await guest.refresh_disks()
 
     async def _commit_live(self, guest: RunningVm, merge: Merge) -> None:
         """Commit a snapshot's overlay under a running guest.
@@ -286,48 +286,48 @@ class Merger:
         top = merge.upper
         while opened := [name for name in overlays[top] if name in self._nodes]:
             top = opened[0]
-        reference = chains.reference(merge.upper, merge.lower)
+        reference = chains.backing_reference(merge.upper, merge.lower)
         arguments = {
             "device": self._nodes[top],
             "top-node": self._nodes[merge.upper],
             "base-node": self._nodes[merge.lower],
             "backing-file": reference,
         }
-        await block_jobs.copy(guest, "block-commit", arguments, self._progress)
+        await block_jobs.run_copy_phase(guest, "block-commit", arguments, self._progress)
         await block_jobs.flush(guest, self._nodes[merge.lower])
-        await self._hand_down(merge)
-        await block_jobs.finish(guest, self._nodes[merge.upper])
+        await self._record_commit(merge)
+        await block_jobs.finalize(guest, self._nodes[merge.upper])
         for name in overlays[merge.upper]:
-            path = self._pool.place(name)
+            path = self._pool.path_of(name)
             if name not in self._nodes:
-                await qemu_img.rebase(path, reference, format="qcow2", checked=False, what=WHAT)
+                await qemu_img.rebase(path, reference, format="qcow2", checked=False, what=ACTION)
             await trio.to_thread.run_sync(sync, path)
 
-    async def _hand_down(self, merge: Merge) -> None:
+    async def _record_commit(self, merge: Merge) -> None:
         """Point the record at the lower file, and mark the committed overlay for deletion."""
 
         def mark() -> None:
             # Without a marker, as in a pool with no inode left, a crash only leaves an orphan.
             with contextlib.suppress(OSError):
-                self._pool.place(merge.upper + MARKER).touch()
-                fsync_directory(self._pool.place(self._directory))
+                self._pool.path_of(merge.upper + MARKER_SUFFIX).touch()
+                fsync_directory(self._pool.path_of(self._directory))
 
         await trio.to_thread.run_sync(mark)
         await self._owner.rename(merge.upper, merge.lower)
-        self._handed_down.add(merge.upper)
+        self._committed.add(merge.upper)
 
 
-class _NoRoomError(VmCapacityError):
+class _NoSpaceError(VmCapacityError):
     """A merge was not started: filling the pool would pause its VMs."""
 
 
-async def openable(pool: Pool, name: str) -> list[chains.Link]:
+async def prepare_chain(pool: Pool, name: str) -> list[chains.Link]:
     """Check and return a volume's backing chain, shortening long backing names where unlocked."""
 
     def repair() -> list[chains.Link]:
         links = chains.read_chain(pool, name)
-        for link in chains.to_shorten(pool, links):
-            qcow2.strip_backing_prefix(pool.place(link.name), chains.long_prefix(link.name))
+        for link in chains.links_to_shorten(pool, links):
+            qcow2.strip_backing_prefix(pool.path_of(link.name), chains.long_prefix(link.name))
         return links
 
     return await trio.to_thread.run_sync(repair)

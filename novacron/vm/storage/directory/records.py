@@ -17,7 +17,7 @@ SUFFIX = ".json"
 
 def read(pool: Pool, vm_id: str) -> dict[str, bytes]:
     found = {}
-    for path in _files(pool, vm_id):
+    for path in _record_files(pool, vm_id):
         with contextlib.suppress(FileNotFoundError):
             found[unquote(path.stem)] = path.read_bytes()
     return found
@@ -29,11 +29,11 @@ def write(pool: Pool, vm_id: str, node: str, content: bytes) -> None:
         if not place.is_dir():
             place.mkdir(0o700, exist_ok=True)
             fsync_directory(place.parent)
-    write_durably(directory / f"{_plain(node)}{SUFFIX}", content)
+    write_durably(directory / f"{_escape_id(node)}{SUFFIX}", content)
 
 
 def delete(pool: Pool, vm_id: str, node: str | None) -> None:
-    for path in _files(pool, vm_id):
+    for path in _record_files(pool, vm_id):
         if node in (None, unquote(path.stem)):
             remove_durably(path)
     if node is None:
@@ -41,7 +41,7 @@ def delete(pool: Pool, vm_id: str, node: str | None) -> None:
             _directory(pool, vm_id).rmdir()
 
 
-def _files(pool: Pool, vm_id: str) -> list[Path]:
+def _record_files(pool: Pool, vm_id: str) -> list[Path]:
     # Not glob, which treats an unreadable directory as empty.
     try:
         return [path for path in _directory(pool, vm_id).iterdir() if path.suffix == SUFFIX]
@@ -50,9 +50,9 @@ def _files(pool: Pool, vm_id: str) -> list[Path]:
 
 
 def _directory(pool: Pool, vm_id: str) -> Path:
-    return pool.place(f"records/{_plain(vm_id)}")
+    return pool.path_of(f"records/{_escape_id(vm_id)}")
 
 
-def _plain(id: str) -> str:
+def _escape_id(id: str) -> str:
     """Escape an id from another node for use as a file name, preventing path traversal."""
     return quote(id, safe="").replace(".", "%2E")

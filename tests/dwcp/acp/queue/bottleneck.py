@@ -28,7 +28,7 @@ class Window:
         self._since = 0.0
         self._lost_at = -1.0
 
-    def use(self, streams: int) -> None:
+    def set_model(self, streams: int) -> None:
         self._origin *= streams / self.streams
         self.streams = streams
 
@@ -37,7 +37,7 @@ class Window:
         self.slow_start = slow_start
         self._origin, self._since = self.size, now
 
-    def acknowledged(self, now: float, size: float, limited: bool, rtt: float) -> None:
+    def on_acked(self, now: float, size: float, limited: bool, rtt: float) -> None:
         if not limited:
             return
         if self.slow_start:
@@ -70,7 +70,7 @@ class Sender:
         self.pace = 0.0
         """Bytes a second; 0: none."""
         self.under_way = 0.0
-        self.acknowledged = 0.0
+        self.on_acked = 0.0
         self.rtt = 0.0
         self.least = 0.0
         path.senders.append(self)
@@ -85,12 +85,12 @@ class Sender:
 
     def hear(self, size: float, rtt: float) -> None:
         self.under_way -= size
-        self.acknowledged += size
+        self.on_acked += size
         weight = 1 - (1 - 1 / 8) ** max(size / (2 * SEGMENT), 0.01)
         self.rtt = self.rtt + weight * (rtt - self.rtt) if self.rtt else rtt
         self.least = min(self.least or rtt, rtt)
         limited = self.under_way + size >= 0.8 * self.window.size
-        self.window.acknowledged(self.path.now, size, limited, max(self.rtt, self.path.least))
+        self.window.on_acked(self.path.now, size, limited, max(self.rtt, self.path.least))
 
 
 class Path:

@@ -25,8 +25,8 @@ class Driver:
         sender, window = self.sender, self.sender.window
         if self.path.now < sender.starts:
             return
-        delivered = sender.acknowledged - self._acknowledged
-        self._acknowledged = sender.acknowledged
+        delivered = sender.on_acked - self._acknowledged
+        self._acknowledged = sender.on_acked
         verdict = self.controller.observe(
             Sample(INTERVAL, int(delivered), sender.rtt, sender.least)
         )
@@ -34,7 +34,7 @@ class Driver:
         streams = verdict.senders or self.streams
         if streams < window.streams:
             window.size = max(window.size * streams / window.streams, 2.0 * SEGMENT)
-        window.use(streams)
+        window.set_model(streams)
         if verdict.regain != self._regains:
             self._regains = verdict.regain
             window.begin(self.path.now, slow_start=verdict.regain)

@@ -5,7 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from novacron.dwcp.acp.queue import (
-    LEAST_PACE,
+    MIN_BYTES_PER_SECOND,
     QueueController,
     Sample,
     State,
@@ -62,7 +62,7 @@ def test_a_path_shorter_than_timers_can_tell_is_left_alone() -> None:
     path = path_of(1000, 0.0004)
     driver = Driver(path)
     run(path, 5, driver)
-    assert driver.controller.verdict().pace_bps == 0
+    assert driver.controller.decision().pace_bps == 0
     assert driver.controller.state is State.START
     assert "not paced" in driver.controller.history[-1].why
 
@@ -72,7 +72,7 @@ def test_without_it_the_same_transfer_fills_the_buffer() -> None:
     driver = Driver(path, fairness="greedy")
     run(path, 12, driver)
     assert driver.round_trip(3, 12) > 2.5 * path.least
-    assert driver.controller.verdict().pace_bps == 0
+    assert driver.controller.decision().pace_bps == 0
 
 
 @pytest.mark.parametrize("least", [0.005, 0.02, 0.08])
@@ -99,7 +99,7 @@ def test_the_least_round_trip_is_measured_again_and_a_longer_path_is_believed() 
     path.least = 0.04
     run(path, 60, driver)
     assert driver.goodput(55, 72) >= 0.9 * path.rate
-    assert driver.controller.least_rtt == pytest.approx(0.04, rel=0.3)
+    assert driver.controller.min_rtt == pytest.approx(0.04, rel=0.3)
 
 
 # --- Beside others ------------------------------------------------------------------------------
@@ -125,13 +125,13 @@ def test_beside_a_flow_that_fills_the_queue_it_is_one_flow() -> None:
     other = Sender(path)
     run(path, 10, driver)
     assert driver.controller.state in (State.CONTEST, State.PROBE)
-    verdict = driver.controller.verdict()
+    verdict = driver.controller.decision()
     assert verdict.senders == 1
     assert verdict.loss_based
     assert verdict.binding
-    before = other.acknowledged
+    before = other.on_acked
     run(path, 30, driver)
-    rate = (other.acknowledged - before) / 30
+    rate = (other.on_acked - before) / 30
     assert jain(driver.goodput(15, 45), rate) >= 0.9
 
 
@@ -141,11 +141,11 @@ def test_it_keeps_its_streams_where_each_counts_as_a_flow() -> None:
     run(path, 5, driver)
     other = Sender(path)
     run(path, 10, driver)
-    verdict = driver.controller.verdict()
+    verdict = driver.controller.decision()
     assert driver.controller.state in (State.CONTEST, State.PROBE)
     assert verdict.senders == 0
     assert not verdict.loss_based
-    assert other.acknowledged > 0
+    assert other.on_acked > 0
 
 
 def test_it_holds_the_queue_again_when_the_other_flow_is_gone() -> None:
@@ -176,9 +176,9 @@ def test_a_rest_makes_it_find_the_rate_anew() -> None:
     driver = Driver(path)
     run(path, 3, driver)
     assert driver.controller.state is State.HOLD
-    driver.controller.rest()
+    driver.controller.reset()
     assert driver.controller.state is State.START
-    assert driver.controller.verdict().pace_bps == 0
+    assert driver.controller.decision().pace_bps == 0
 
 
 @settings(max_examples=100, deadline=None)
@@ -199,7 +199,7 @@ def test_whatever_is_measured_the_verdict_is_one(fairness: str, samples: list[Sa
     controller = QueueController(fairness)
     for sample in samples:
         verdict = controller.observe(sample)
-        assert verdict.pace_bps == 0 or verdict.pace_bps >= LEAST_PACE
+        assert verdict.pace_bps == 0 or verdict.pace_bps >= MIN_BYTES_PER_SECOND
         assert verdict.senders in (0, 1)
         assert verdict.loss_based or not verdict.regain
     assert len(controller.history) <= 32
@@ -210,4 +210,4 @@ def test_whatever_is_measured_the_verdict_is_one(fairness: str, samples: list[Sa
 def test_an_interval_is_what_a_node_takes() -> None:
     from novacron.dwcp.acp import pacer
 
-    assert pacer.INTERVAL == INTERVAL
+    assert pacer.INTERVAL_SECONDS == INTERVAL

@@ -11,7 +11,7 @@ import itertools
 import random
 from dataclasses import dataclass, field
 
-from novacron.dwcp.amst.links.stream_count import Controller, Decision, Sample
+from novacron.dwcp.amst.links.stream_count import Decision, Sample, StreamCountController
 
 MSS = 1448
 FIRST_WINDOW = 10 * MSS
@@ -35,7 +35,7 @@ class Path:
     """What the sending side has to send."""
     receiver: float = float("inf")
     """What the other side takes."""
-    standing: float = 0.0
+    get_status: float = 0.0
     """Bytes each flow keeps in the queue, whatever it is told."""
     noise: float = 0.0
     """Standard deviation of the whole goodput from one interval to the next, relative to it."""
@@ -65,7 +65,7 @@ class Link:
     @property
     def rtt(self) -> float:
         path = self.path
-        standing = path.standing * len(self._flows)
+        standing = path.get_status * len(self._flows)
         return path.rtt + min(self.queue + standing, path.buffer * path.capacity) / path.capacity
 
     def aim_at(self, count: int) -> None:
@@ -98,7 +98,7 @@ class Link:
             limited_share=0.0,
             window_share=shares["receiver"],
             smoothed_rtt=sum(round_trips) / len(round_trips),
-            least_rtt=self.path.rtt,
+            min_rtt=self.path.rtt,
         )
 
     def _step(self, step: float) -> tuple[float, float, str]:
@@ -168,7 +168,9 @@ class Run:
         return sum(one != other for one, other in itertools.pairwise(counts))
 
 
-def run(path: Path, controller: Controller | int, seconds: float, *, seed: int = 1) -> Run:
+def run(
+    path: Path, controller: StreamCountController | int, seconds: float, *, seed: int = 1
+) -> Run:
     """A link on *path* under *controller*, or with a fixed number of streams."""
     link = Link(path, seed=seed)
     target = controller if isinstance(controller, int) else controller.target

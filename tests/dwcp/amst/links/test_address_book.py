@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from novacron.dwcp.amst.links.address_book import MAX_NODES, AddressBook, data_host, dialled_at
+from novacron.dwcp.amst.links.address_book import MAX_NODES, AddressBook, data_host, dial_address
 from novacron.protocol.states import Role
 
 
@@ -42,7 +42,7 @@ def test_where_a_node_can_be_dialled(
     role: Role, advertised: str, at: str | None, host: str
 ) -> None:
     session: Any = FakeSession(role, advertised)
-    assert dialled_at(session) == at
+    assert dial_address(session) == at
     assert data_host(session) == host
 
 
@@ -54,9 +54,9 @@ def test_an_address_that_is_none_is_not_dialled_for_data() -> None:
 def test_a_book_is_read_again_with_what_was_used_longest_ago_left_out(tmp_path: Path) -> None:
     path = tmp_path / "dwcp" / "peers.json"
     book = AddressBook(path)
-    assert all(book.note(f"node-{number}", f"host:{number}") for number in range(MAX_NODES))
-    assert not book.note("node-0", "host:0")
-    assert book.note("one more", "host:1")
+    assert all(book.record(f"node-{number}", f"host:{number}") for number in range(MAX_NODES))
+    assert not book.record("node-0", "host:0")
+    assert book.record("one more", "host:1")
     book.save()
     again = AddressBook(path)
     again.load()

@@ -37,7 +37,7 @@ async def test_it_is_set_by_the_path_and_read_back(connection: socket.socket) ->
     congestion = Congestion("auto")
     choice = congestion.apply(connection.fileno(), "127.0.0.1")
     assert choice == Choice("cubic", "cubic", "", "same-host")
-    assert tcp.chosen(connection.fileno()) == "cubic"
+    assert tcp.get_algorithm(connection.fileno()) == "cubic"
     assert congestion.last == choice
 
 
@@ -55,7 +55,7 @@ async def test_what_cannot_be_had_is_said_once_and_the_connection_lives(
     connection: socket.socket, caplog: pytest.LogCaptureFixture
 ) -> None:
     congestion = Congestion("nonesuch")
-    before = tcp.chosen(connection.fileno())
+    before = tcp.get_algorithm(connection.fileno())
     with caplog.at_level(logging.WARNING, "novacron.dwcp"):
         for _ in range(3):
             choice = congestion.apply(connection.fileno(), "10.0.0.1")
@@ -76,7 +76,7 @@ async def test_without_ecn_a_connection_leaves_dctcp(connection: socket.socket) 
 @pytest.mark.root("chooses any congestion control")
 async def test_the_answering_end_follows_what_was_asked_for(connection: socket.socket) -> None:
     congestion = Congestion("auto", path=measured(40_000))
-    assert congestion.answer("cubic", "peer", "10.0.0.1") == ("cubic", "")
+    assert congestion.negotiate("cubic", "peer", "10.0.0.1") == ("cubic", "")
     choice = congestion.accept(connection.fileno(), "10.0.0.1", "peer", "cubic")
     assert (choice.wanted, choice.got, choice.why) == ("cubic", "cubic", "")
     refused = congestion.accept(connection.fileno(), "10.0.0.1", "peer", "dctcp")
@@ -87,10 +87,10 @@ async def test_the_answering_end_follows_what_was_asked_for(connection: socket.s
 
 async def test_only_who_allows_dctcp_listens_with_it() -> None:
     with socket.socket() as listener:
-        before = tcp.chosen(listener.fileno())
-        assert Congestion("auto").listen(listener.fileno()) == "dwcp.acp.dctcp is off"
-        assert Congestion("cubic", dctcp="auto").listen(listener.fileno()) == ""
-        assert tcp.chosen(listener.fileno()) == before
+        before = tcp.get_algorithm(listener.fileno())
+        assert Congestion("auto").prepare_listener(listener.fileno()) == "dwcp.acp.dctcp is off"
+        assert Congestion("cubic", dctcp="auto").prepare_listener(listener.fileno()) == ""
+        assert tcp.get_algorithm(listener.fileno()) == before
 
 
 @pytest.mark.root("chooses any congestion control")

@@ -162,7 +162,7 @@ async def test_an_ask_that_was_sent_before_the_other_ones_answer_does_not_end_th
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(want)
-            await until(lambda: a.id in b.links._asking)
+            await until(lambda: a.id in b.links._requesting)
             link = await a.links.link_to(b.id)
             late.set()
         assert found == [peer_link(b)]
@@ -196,7 +196,7 @@ async def test_byte_streams_stay_encrypted_where_files_are_not(make_side, older)
     async with sides(a, b):
         if older is not None:
             links = both[older].links
-            links._abilities = links._abilities._replace(codecs=("raw",))
+            links._capabilities = links._capabilities._replace(codecs=("raw",))
         link = await a.links.link_to(b.node.address)
         other = await until(lambda: peer_link(b))
         (writer, source), (sink, reader) = socket.socketpair(), socket.socketpair()
@@ -211,7 +211,7 @@ async def test_byte_streams_stay_encrypted_where_files_are_not(make_side, older)
                 await end.wait()
                 await end.aclose()
             assert reader.recv(100) == page
-        assert (page in b.relay.heard) is (older is not None)
+        assert (page in b.relay.reports) is (older is not None)
         await move(link, other, 1_000_000)
 
 
@@ -363,7 +363,7 @@ async def test_a_link_without_connections_for_too_long_is_given_up(
 async def test_failures_slow_the_dialling_down_and_are_counted_once_a_round(
     make_side: MakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("novacron.dwcp.amst.links.supervisor.FIRST_BACKOFF", 0.05)
+    monkeypatch.setattr("novacron.dwcp.amst.links.supervisor.MIN_BACKOFF_SECONDS", 0.05)
     a, b = make_side(1, streams_start=8), make_side(2)
     async with sides(a, b):
         b.relay.refuses = True
@@ -415,7 +415,7 @@ async def test_the_other_node_hears_that_a_link_was_closed(make_side: MakeSide) 
 async def test_a_link_on_which_nothing_moves_is_closed(
     make_side: MakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("novacron.dwcp.amst.links.supervisor.IDLE_AFTER", 0.6)
+    monkeypatch.setattr("novacron.dwcp.amst.links.supervisor.IDLE_TIMEOUT_SECONDS", 0.6)
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         link = await a.links.link_to(b.node.address)
@@ -426,7 +426,7 @@ async def test_a_link_on_which_nothing_moves_is_closed(
 async def test_a_link_with_an_earlier_run_of_a_node_is_left_at_once(
     make_side: MakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(registry, "CHECK_EVERY", 0.05)
+    monkeypatch.setattr(registry, "CHECK_INTERVAL_SECONDS", 0.05)
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         link = await a.links.link_to(b.node.address)
@@ -442,7 +442,7 @@ async def test_a_link_with_an_earlier_run_of_a_node_is_left_at_once(
 async def test_a_node_without_a_session_is_reached_again_for_its_link(
     make_side: MakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(registry, "CHECK_EVERY", 0.05)
+    monkeypatch.setattr(registry, "CHECK_INTERVAL_SECONDS", 0.05)
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         await a.links.link_to(b.node.address)
@@ -461,7 +461,7 @@ async def test_a_node_without_a_session_is_reached_again_for_its_link(
 async def test_a_node_that_asks_again_gets_a_new_link_and_the_old_one_ends(
     make_side: MakeSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(registry, "CROSSING", 0.0)
+    monkeypatch.setattr(registry, "COLLISION_SECONDS", 0.0)
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         await a.links.link_to(b.node.address)

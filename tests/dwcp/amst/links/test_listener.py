@@ -166,7 +166,7 @@ async def test_a_greeting_that_its_link_refuses_is_closed_without_a_word(
 
 
 async def test_who_says_nothing_or_too_little_is_cut_off(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listening, "GREETING_TIMEOUT", 0.1)
+    monkeypatch.setattr(listening, "HELLO_TIMEOUT_SECONDS", 0.1)
     async with bench() as found:
         async with await found.connect() as silent, await found.connect() as slow:
             await slow.send_all(HELLO[:50])
@@ -177,7 +177,7 @@ async def test_who_says_nothing_or_too_little_is_cut_off(monkeypatch: pytest.Mon
 
 
 async def test_one_address_cannot_take_all_places(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listening, "MAX_GREETINGS_OF_HOST", 2)
+    monkeypatch.setattr(listening, "MAX_HANDSHAKES_PER_HOST", 2)
     async with bench() as found, await found.connect() as one, await found.connect() as two:
         async with await found.connect() as third:
             await wait_closed(third)
@@ -196,7 +196,7 @@ async def test_one_address_cannot_take_all_places(monkeypatch: pytest.MonkeyPatc
 async def test_past_the_limit_connections_wait_in_the_kernel_until_there_is_a_place(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(listening, "MAX_GREETINGS", 1)
+    monkeypatch.setattr(listening, "MAX_HANDSHAKES", 1)
     async with bench() as found, await found.connect() as first:
         await trio.sleep(0.05)
         async with await found.connect() as second:
@@ -229,7 +229,7 @@ async def test_a_port_that_is_taken_is_named_with_its_key() -> None:
 async def test_the_same_free_port_is_had_again() -> None:
     first = await open_data_listener("127.0.0.1", 0)
     first.close()
-    second = await open_data_listener("127.0.0.1", 0, again=first.port)
+    second = await open_data_listener("127.0.0.1", 0, preferred_port=first.port)
     second.close()
     assert second.port == first.port
 

@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from novacron.dwcp.amst.links.native import Events
+from novacron.dwcp.amst.links.native import EventDispatcher
 
 
 class Spoken:
@@ -20,7 +20,7 @@ class Spoken:
         self.event_fd = os.eventfd(0, os.EFD_NONBLOCK)
         self._events: list[Event] = []
 
-    def say(self, *objects: int) -> None:
+    def notify(self, *objects: int) -> None:
         self._events += [Event(object=tag) for tag in objects]
         os.eventfd_write(self.event_fd, 1)
 
@@ -38,9 +38,9 @@ class Listener:
         self.said.set()
 
 
-async def poll_within(scope: trio.CancelScope, events: Events) -> None:
+async def poll_within(scope: trio.CancelScope, events: EventDispatcher) -> None:
     with scope:
-        await events.until(trio.Event())
+        await events.dispatch_until(trio.Event())
 
 
 @pytest.fixture
@@ -51,37 +51,37 @@ def spoken() -> Iterator[Spoken]:
 
 
 async def test_two_that_wait_are_both_told_though_a_third_listens_next(spoken: Spoken) -> None:
-    events, polling = Events(spoken.event_fd, spoken.poll), trio.CancelScope()
+    events, polling = EventDispatcher(spoken.event_fd, spoken.poll), trio.CancelScope()
     objects = {tag: Listener() for tag in range(1, 10)}
     events.handlers = {tag: one.handle for tag, one in objects.items()}
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(poll_within, polling, events)
             await wait_all_tasks_blocked()
-            nursery.start_soon(events.until, objects[1].said)
+            nursery.start_soon(events.dispatch_until, objects[1].said)
             await wait_all_tasks_blocked()
-            spoken.say(9)
+            spoken.notify(9)
             await wait_all_tasks_blocked()
 
             async def wait_for_both() -> None:
-                await events.until(objects[2].said)
+                await events.dispatch_until(objects[2].said)
                 polling.cancel()
 
             nursery.start_soon(wait_for_both)
             await wait_all_tasks_blocked()
-            spoken.say(1, 2)
+            spoken.notify(1, 2)
 
 
 async def test_somebody_listens_when_the_one_who_did_is_cancelled(spoken: Spoken) -> None:
-    events, polling = Events(spoken.event_fd, spoken.poll), trio.CancelScope()
+    events, polling = EventDispatcher(spoken.event_fd, spoken.poll), trio.CancelScope()
     objects = {tag: Listener() for tag in range(1, 10)}
     events.handlers = {tag: one.handle for tag, one in objects.items()}
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(poll_within, polling, events)
             await wait_all_tasks_blocked()
-            nursery.start_soon(events.until, objects[1].said)
+            nursery.start_soon(events.dispatch_until, objects[1].said)
             await wait_all_tasks_blocked()
             polling.cancel()
             await wait_all_tasks_blocked()
-            spoken.say(1)
+            spoken.notify(1)

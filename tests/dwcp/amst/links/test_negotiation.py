@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from novacron.dwcp.amst.links import negotiation
-from novacron.dwcp.amst.links.negotiation import Abilities, Agreement, LinkAnswer, LinkAsk
+from novacron.dwcp.amst.links.negotiation import Agreement, Capabilities, LinkAnswer, LinkAsk
 from novacron.dwcp.errors import LinkRefusedError
 from novacron.dwcp.messages import pack, unpack
 
-BASE = Abilities(
+BASE = Capabilities(
     versions=(3, 1),
     encryption=True,
     mode="auto",
@@ -30,14 +30,14 @@ def agree(
     asker: dict[str, Any], answerer: dict[str, Any]
 ) -> tuple[LinkAsk, LinkAnswer, Agreement, Agreement]:
     """Over the wire form, as in life."""
-    asked = unpack(LinkAsk, pack(negotiation.ask(BASE._replace(**asker))))
-    answered = negotiation.answer(asked, BASE._replace(**answerer), port=7403)
+    asked = unpack(LinkAsk, pack(negotiation.build_request(BASE._replace(**asker))))
+    answered = negotiation.build_response(asked, BASE._replace(**answerer), port=7403)
     answered = unpack(LinkAnswer, pack(answered))
     return (
         asked,
         answered,
-        negotiation.agreed_by_asker(asked, answered),
-        negotiation.agreed_by_answerer(asked, answered),
+        negotiation.initiator_agreement(asked, answered),
+        negotiation.acceptor_agreement(asked, answered),
     )
 
 
@@ -153,9 +153,9 @@ def test_each_side_sends_into_the_window_of_the_other() -> None:
 
 
 def test_a_window_holds_a_chunk_at_least() -> None:
-    asked = negotiation.ask(BASE._replace(window_bytes=65536))
-    answered = negotiation.answer(asked, BASE._replace(window_bytes=65536), port=1)
-    agreement = negotiation.agreed_by_asker(asked, answered)
+    asked = negotiation.build_request(BASE._replace(window_bytes=65536))
+    answered = negotiation.build_response(asked, BASE._replace(window_bytes=65536), port=1)
+    agreement = negotiation.initiator_agreement(asked, answered)
     assert agreement.send_window == agreement.receive_window == 1 << 20
 
 
@@ -192,10 +192,10 @@ def test_all_reductions_together_fit_the_message() -> None:
 def test_an_answer_that_takes_what_was_not_offered_is_refused(
     asker: dict[str, Any], change: dict[str, Any], fault: str
 ) -> None:
-    asked = negotiation.ask(BASE._replace(**asker))
-    answered = negotiation.answer(asked, BASE, port=1)._replace(**change)
+    asked = negotiation.build_request(BASE._replace(**asker))
+    answered = negotiation.build_response(asked, BASE, port=1)._replace(**change)
     with pytest.raises(LinkRefusedError, match="does not fit") as caught:
-        negotiation.agreed_by_asker(asked, answered)
+        negotiation.initiator_agreement(asked, answered)
     assert fault in caught.value.why
 
 
@@ -244,8 +244,8 @@ def test_every_field_of_both_messages_has_its_part_in_the_secret() -> None:
 
 
 def test_no_two_asks_or_answers_have_an_id_or_randoms_in_common() -> None:
-    asks = [negotiation.ask(BASE) for _ in range(50)]
-    answers = [negotiation.answer(asked, BASE, port=1) for asked in asks]
+    asks = [negotiation.build_request(BASE) for _ in range(50)]
+    answers = [negotiation.build_response(asked, BASE, port=1) for asked in asks]
     assert len({asked.link for asked in asks}) == 50
     randoms = [asked.random for asked in asks] + [answered.random for answered in answers]
     assert len(set(randoms)) == 100

@@ -42,7 +42,7 @@ def make_side(
     monkeypatch.setattr(
         rdma.native, "open_device", partial(rdma.native.open_device, library=fake_verbs)
     )
-    monkeypatch.setattr(rdma, "WATCH_EVERY", 0.02)
+    monkeypatch.setattr(rdma, "POLL_INTERVAL_SECONDS", 0.02)
 
     def make(number: int, **settings: Any) -> Side:
         settings.setdefault("rdma", "auto")
@@ -99,7 +99,7 @@ async def test_a_device_that_fails_in_mid_transfer_leaves_it_to_tcp_and_is_looke
     fake_verbs: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(rdma, "LOOK_AGAIN", 0.2)
+    monkeypatch.setattr(rdma, "REOPEN_INTERVAL_SECONDS", 0.2)
     a, b = make_side(1), make_side(2)
     size = 100 * CHUNK + 1
     content, memory = secrets.token_bytes(size), bytearray(size)

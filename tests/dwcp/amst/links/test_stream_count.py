@@ -11,12 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.dwcp.amst.links.stream_count import (
-    FORGET_AFTER,
-    HISTORY,
-    MEASURE_LIMIT,
-    Controller,
+    BACKOFF_SECONDS,
+    MAX_HISTORY,
+    MAX_INTERVALS,
     Reason,
     Sample,
+    StreamCountController,
 )
 from tests.dwcp.amst.links.simulator import Path, Run, run
 
@@ -35,7 +35,7 @@ LOSSY = {
 SHARED = {
     "gigabit": Path(rtt=0.004, capacity=119 * MB),
     "deep_queue": Path(rtt=0.004, capacity=119 * MB, buffer=0.1),
-    "queue_for_each_flow": Path(rtt=0.004, capacity=119 * MB, standing=40_000),
+    "queue_for_each_flow": Path(rtt=0.004, capacity=119 * MB, get_status=40_000),
     "shallow_queue": Path(rtt=0.01, capacity=119 * MB, buffer=0.002),
     "noisy": Path(rtt=0.004, capacity=119 * MB, noise=0.06),
     "wide_area": Path(rtt=0.04, capacity=37 * MB, buffer=0.08),
@@ -43,7 +43,7 @@ SHARED = {
 
 
 def adaptive(path: Path, seconds: float, *, start: int = 8, maximum: int = 256) -> Run:
-    controller = Controller(minimum=1, maximum=maximum, start=start)
+    controller = StreamCountController(minimum=1, maximum=maximum, start=start)
     return run(copy.deepcopy(path), controller, seconds)
 
 
@@ -108,7 +108,7 @@ def test_a_number_that_failed_is_not_tried_again_for_thirty_seconds() -> None:
     assert max(len(times) for times in tried.values()) > 1, "none was tried twice"
     for times in tried.values():
         pauses = [later - sooner for sooner, later in itertools.pairwise(times)]
-        assert all(pause >= FORGET_AFTER for pause in pauses)
+        assert all(pause >= BACKOFF_SECONDS for pause in pauses)
         assert pauses == sorted(pauses), "each time it fails it is left alone for longer"
 
 
@@ -201,7 +201,7 @@ def sample(moved: float = 100.0, streams: int = 8, **fields: Any) -> Sample:
     return Sample(**values)
 
 
-def settle(controller: Controller, intervals: int, **fields: float) -> None:
+def settle(controller: StreamCountController, intervals: int, **fields: float) -> None:
     for _ in range(intervals):
         controller.observe(sample(streams=controller.target, **fields))
 
@@ -211,7 +211,7 @@ def settle(controller: Controller, intervals: int, **fields: float) -> None:
     [("starved_share", "source"), ("limited_share", "rate"), ("window_share", "receiver")],
 )
 def test_nothing_is_tried_while_something_else_holds_the_link(share: str, what: str) -> None:
-    controller = Controller(minimum=1, maximum=256, start=8)
+    controller = StreamCountController(minimum=1, maximum=256, start=8)
     settle(controller, 100, **{share: 0.9})
     assert controller.bound_by == what
     assert len(controller.history) == 1
@@ -221,13 +221,13 @@ def test_nothing_is_tried_while_something_else_holds_the_link(share: str, what: 
 
 
 def test_nothing_is_tried_on_a_link_that_moves_nothing() -> None:
-    controller = Controller(minimum=1, maximum=256, start=8)
+    controller = StreamCountController(minimum=1, maximum=256, start=8)
     settle(controller, 100, moved=0.0)
     assert len(controller.history) == 1
 
 
 def test_nothing_is_judged_while_there_are_no_streams() -> None:
-    controller = Controller(minimum=1, maximum=256, start=8)
+    controller = StreamCountController(minimum=1, maximum=256, start=8)
     settle(controller, 3)
     assert controller.target == 16
     for _ in range(50):
@@ -237,20 +237,20 @@ def test_nothing_is_judged_while_there_are_no_streams() -> None:
 
 
 def test_a_trial_waits_for_its_streams_but_not_for_ever() -> None:
-    controller = Controller(minimum=1, maximum=256, start=8)
+    controller = StreamCountController(minimum=1, maximum=256, start=8)
     settle(controller, 3)
     assert controller.target == 16
     for _ in range(7):
         controller.observe(sample(streams=9))
     assert controller.target == 16
-    for _ in range(MEASURE_LIMIT):
+    for _ in range(MAX_INTERVALS):
         controller.observe(sample(streams=9))
     assert controller.target != 16
     assert Reason.GROW_TAKEN_BACK in [decision.reason for decision in controller.history]
 
 
 def test_a_step_up_that_the_source_could_not_feed_is_tried_again_sooner() -> None:
-    controller = Controller(minimum=8, maximum=16, start=8)
+    controller = StreamCountController(minimum=8, maximum=16, start=8)
     settle(controller, 3)
     assert controller.target == 16
     settle(controller, 3, starved_share=0.9)
@@ -258,16 +258,16 @@ def test_a_step_up_that_the_source_could_not_feed_is_tried_again_sooner() -> Non
     assert "the source held the link" in controller.history[-1].why
     settle(controller, 60)
     grows = [d.at for d in controller.history if d.reason is Reason.GROW]
-    assert 10 <= grows[1] - grows[0] < FORGET_AFTER
+    assert 10 <= grows[1] - grows[0] < BACKOFF_SECONDS
 
 
 def test_a_number_that_once_moved_much_more_than_this_one_does_now_is_tried_again_at_once() -> None:
     """As after a slow start that hid for a while how much losses hold each stream."""
-    controller = Controller(minimum=8, maximum=16, start=8)
+    controller = StreamCountController(minimum=8, maximum=16, start=8)
     settle(controller, 3)
     settle(controller, 6)
     assert controller.history[-1].reason is Reason.GROW_TAKEN_BACK
-    settle(controller, MEASURE_LIMIT, moved=70)
+    settle(controller, MAX_INTERVALS, moved=70)
     again = [d.at for d in controller.history if d.reason is Reason.GROW]
     assert len(again) == 2
     assert again[1] - again[0] < 5
@@ -279,7 +279,7 @@ def test_a_number_that_once_moved_much_more_than_this_one_does_now_is_tried_agai
 
 def test_steps_down_may_not_add_up_to_a_loss() -> None:
     """4 % less with every halving would be 15 % after four of them."""
-    controller = Controller(minimum=1, maximum=64, start=64)
+    controller = StreamCountController(minimum=1, maximum=64, start=64)
     for _ in range(200):
         loss = {64: 1.0, 32: 0.96, 16: 0.92, 8: 0.88, 4: 0.85, 2: 0.82, 1: 0.78}
         controller.observe(sample(moved=100 * loss[controller.target], streams=controller.target))
@@ -287,7 +287,7 @@ def test_steps_down_may_not_add_up_to_a_loss() -> None:
 
 
 def test_linear_gains_take_four_times_as_many_and_no_more_than_there_may_be() -> None:
-    controller = Controller(minimum=1, maximum=100, start=8)
+    controller = StreamCountController(minimum=1, maximum=100, start=8)
     targets = {8}
     for _ in range(30):
         targets.add(controller.target)
@@ -337,7 +337,7 @@ def test_whatever_is_measured_the_limits_hold_and_the_history_is_bounded(
     limits: list[int], start: int, samples: list[tuple[Sample, bool]]
 ) -> None:
     low, high = limits
-    controller = Controller(minimum=low, maximum=high, start=start)
+    controller = StreamCountController(minimum=low, maximum=high, start=start)
     for one, complete in samples:
         before = controller.target
         one = one._replace(streams=before) if complete else one
@@ -345,12 +345,12 @@ def test_whatever_is_measured_the_limits_hold_and_the_history_is_bounded(
         assert target == controller.target
         assert low <= target <= high
         assert target == before or controller.history[-1].target == target
-        assert len(controller.history) <= HISTORY
+        assert len(controller.history) <= MAX_HISTORY
 
 
 @pytest.mark.parametrize(("round_trip", "grows"), [(0.05, False), (0.001, True)])
 def test_thin_streams_in_a_queue_get_no_company(round_trip: float, grows: bool) -> None:
-    controller = Controller(minimum=1, maximum=256, start=8)
+    controller = StreamCountController(minimum=1, maximum=256, start=8)
     targets = [
         controller.observe(Sample(0.25, 500_000, controller.target, 0, 0, 0, round_trip, 0.001))
         for _ in range(20)

@@ -35,7 +35,7 @@ def nothing_left_open(no_leaks: None) -> None:
 
 
 async def test_a_peer_that_takes_nothing_loses_the_link() -> None:
-    async with opened(send_window=64 * CHUNK, patience=PATIENCE) as (link, _):
+    async with opened(send_window=64 * CHUNK, stall_seconds=PATIENCE) as (link, _):
         moving = send(link, 60 * CHUNK)
         assert "took nothing" in str(await link.wait_ended())
         with pytest.raises(LinkLostError, match="took nothing"):
@@ -53,7 +53,7 @@ async def test_links_share_the_limit_of_the_node_and_follow_its_change() -> None
         send(second, CHUNK)
         await trio.testing.wait_all_tasks_blocked()
         assert second.outbound.in_flight_bytes == 0
-        limit.change(0)
+        limit.set_rate(0)
         await trio.testing.wait_all_tasks_blocked()
         assert second.outbound.in_flight_bytes > 0
         await other.hear()
@@ -61,7 +61,7 @@ async def test_links_share_the_limit_of_the_node_and_follow_its_change() -> None
 
 async def test_a_peer_that_stops_within_a_frame_loses_the_link() -> None:
     for cut in (1, wire.HEADER_BYTES, wire.HEADER_BYTES + 5):
-        async with opened(patience=PATIENCE) as (link, peer):
+        async with opened(stall_seconds=PATIENCE) as (link, peer):
             receive(link, CHUNK)
             data = bytes(CHUNK)
             payload = data + wire.content_checksum(data)
@@ -71,14 +71,14 @@ async def test_a_peer_that_stops_within_a_frame_loses_the_link() -> None:
 
 
 async def test_a_frame_that_began_together_with_the_one_before_counts_as_well() -> None:
-    async with opened(patience=PATIENCE) as (link, peer):
+    async with opened(stall_seconds=PATIENCE) as (link, peer):
         ack = peer.frame(FrameType.ACK, wire.write_acks([Ack(AckKind.READ, 9)]))
         await peer.stream.send_all(ack + b"\x4e")
         assert "middle of a frame" in str(await link.wait_ended())
 
 
 async def test_a_peer_that_acknowledges_nothing_loses_the_link() -> None:
-    async with opened(patience=0.1) as (link, peer):
+    async with opened(stall_seconds=0.1) as (link, peer):
         moving = send(link, CHUNK)
         frame, _ = await peer.hear()
         assert frame.type == FrameType.DATA
@@ -88,7 +88,7 @@ async def test_a_peer_that_acknowledges_nothing_loses_the_link() -> None:
 
 
 async def test_a_peer_that_moves_slowly_keeps_it(mock_clock: MockClock) -> None:
-    async with opened(patience=2.0) as (link, peer):
+    async with opened(stall_seconds=2.0) as (link, peer):
         moving, target = receive(link, CHUNK)
         data = os.urandom(CHUNK)
         payload = data + wire.content_checksum(data)
@@ -103,7 +103,7 @@ async def test_a_peer_that_moves_slowly_keeps_it(mock_clock: MockClock) -> None:
 
 
 async def test_silence_while_nothing_is_under_way_is_no_failure(steered_clock: MockClock) -> None:
-    async with opened(patience=0.5) as (link, peer):
+    async with opened(stall_seconds=0.5) as (link, peer):
         moving, target = receive(link, CHUNK)
         with trio.move_on_after(1.5) as scope:
             await link.wait_ended()
@@ -115,7 +115,7 @@ async def test_silence_while_nothing_is_under_way_is_no_failure(steered_clock: M
 
 
 async def test_no_more_is_under_way_than_the_window() -> None:
-    async with opened(patience=30) as (link, peer):
+    async with opened(stall_seconds=30) as (link, peer):
         send(link, 20 * CHUNK)
         heard = []
         with trio.move_on_after(0.3):
@@ -127,7 +127,7 @@ async def test_no_more_is_under_way_than_the_window() -> None:
 
 
 async def test_what_was_given_up_stays_in_the_window_until_it_is_acknowledged() -> None:
-    async with opened(patience=30) as (link, peer):
+    async with opened(stall_seconds=30) as (link, peer):
         moving = send(link, 20 * CHUNK)
         for _ in range(4):
             await peer.hear()
@@ -152,7 +152,7 @@ async def test_a_peer_that_ignores_the_window_is_not_read() -> None:
         return await real(self, offset, payload)
 
     with mock.patch.object(ReceivingObject, "store", slow):
-        async with opened(patience=30) as (link, peer):
+        async with opened(stall_seconds=30) as (link, peer):
             moving, target = receive(link, 40 * CHUNK)
             async with trio.open_nursery() as nursery:
 
@@ -211,7 +211,7 @@ async def test_a_closed_link_says_so_and_the_peer_knows() -> None:
 
 async def test_a_farewell_ends_the_link() -> None:
     async with opened() as (link, peer):
-        await peer.say(FrameType.BYE)
+        await peer.notify(FrameType.BYE)
         assert "the other node closed it" in str(await link.wait_ended())
 
 
@@ -243,7 +243,7 @@ async def test_a_cancelled_nursery_loses_what_moves(tmp_path: Path) -> None:
 
 
 async def test_a_raised_limit_holds_at_once() -> None:
-    async with opened(patience=30) as (link, peer):
+    async with opened(stall_seconds=30) as (link, peer):
         moving = send(link, 2 * CHUNK, limit_bps=1)
         await peer.hear()
         with trio.move_on_after(0.2) as scope:

@@ -37,7 +37,7 @@ async def ends(link: V1Link, why: str) -> None:
 async def test_a_frame_out_of_its_order_ends_the_link() -> None:
     for fields in ({"sequence": 2}, {"sequence": 0}, {"stream": 1}, {"epoch": 1}):
         async with opened() as (link, peer):
-            await peer.say(FrameType.BYE, **fields)
+            await peer.notify(FrameType.BYE, **fields)
             await ends(link, "out of its order")
 
 
@@ -62,7 +62,7 @@ async def test_damaged_content_ends_the_link_and_is_not_written() -> None:
         moving, target = receive(link, CHUNK)
         data = bytearray(b"x" * CHUNK)
         payload = bytes(data) + wire.content_checksum(b"y" * CHUNK)
-        await peer.say(FrameType.DATA, payload, object=1, raw_size=CHUNK)
+        await peer.notify(FrameType.DATA, payload, object=1, raw_size=CHUNK)
         await ends(link, "damaged")
         with pytest.raises(LinkLostError):
             await moving.wait()
@@ -90,7 +90,7 @@ async def test_a_chunk_that_does_not_fit_fails_its_object_alone(fields: dict[str
         moving, target = receive(link, CHUNK + 5)
         data = b"x" * fields["raw_size"]
         payload = data + wire.content_checksum(data)
-        await peer.say(FrameType.DATA, payload, object=1, **fields)
+        await peer.notify(FrameType.DATA, payload, object=1, **fields)
         assert [ack.kind for ack in await peer.hear_acks()] == [AckKind.REFUSED]
         with pytest.raises(DwcpError, match="does not fit"):
             await moving.wait()
@@ -108,7 +108,7 @@ async def test_a_run_of_zeros_that_does_not_fit_fails_its_object_alone(
 ) -> None:
     async with opened() as (link, peer):
         moving, _ = receive(link, CHUNK + 5)
-        await peer.say(FrameType.ZERO, wire.write_zero_run(size), object=1, offset=offset)
+        await peer.notify(FrameType.ZERO, wire.write_zero_run(size), object=1, offset=offset)
         assert [ack.kind for ack in await peer.hear_acks()] == [AckKind.REFUSED]
         with pytest.raises(DwcpError, match="does not fit"):
             await moving.wait()
@@ -133,14 +133,14 @@ async def test_zeros_after_content_do_not_change_its_leaf() -> None:
         await peer.say_chunk(0, b"a" * CHUNK)
         await peer.hear_acks()
         leaf = moving.leaves(0, 1)
-        await peer.say(FrameType.ZERO, wire.write_zero_run(2 * CHUNK), object=1)
+        await peer.notify(FrameType.ZERO, wire.write_zero_run(2 * CHUNK), object=1)
         await moving.wait()
         assert moving.leaves(0, 1) == leaf
         assert moving.progress().done_bytes == 2 * CHUNK
 
 
 async def test_acknowledgements_of_what_was_not_sent_are_passed_over() -> None:
-    async with opened(patience=30) as (link, peer):
+    async with opened(stall_seconds=30) as (link, peer):
         moving = send(link, CHUNK)
         await peer.hear()
         await peer.acknowledge(
@@ -169,7 +169,7 @@ async def test_a_refusal_of_a_kind_nobody_knows_is_a_refusal() -> None:
 
 async def say_segment(peer: Peer, offset: int, data: bytes) -> None:
     payload = data + wire.content_checksum(data)
-    await peer.say(FrameType.SEGMENT, payload, object=1, offset=offset, raw_size=len(data))
+    await peer.notify(FrameType.SEGMENT, payload, object=1, offset=offset, raw_size=len(data))
 
 
 async def test_segments_out_of_order_end_the_link() -> None:
@@ -196,7 +196,7 @@ async def test_a_segment_after_the_end_ends_the_link() -> None:
     with Local() as local:
         async with opened() as (link, peer):
             link.receive_pipe(1, local.link_end.fileno(), window_bytes=CHUNK)
-            await peer.say(FrameType.END, object=1)
+            await peer.notify(FrameType.END, object=1)
             await say_segment(peer, 0, b"x")
             reason = await link.wait_ended()
             assert "a segment at" in str(reason)
@@ -214,7 +214,7 @@ async def test_reading_more_than_was_sent_ends_the_link() -> None:
 
 async def test_a_byte_stream_stays_within_its_window_of_unread_bytes() -> None:
     with Local() as local:
-        async with opened(patience=30) as (link, peer):
+        async with opened(stall_seconds=30) as (link, peer):
             link.send_pipe(1, local.link_end.fileno(), chunk_bytes=CHUNK, window_bytes=1000)
             local.program.send(bytes(5000))
             frame, payload = await peer.hear()
@@ -235,7 +235,7 @@ def test_no_bytes_whatever_break_anything_but_the_link(data: Any) -> None:
 
     async def run() -> None:
         with Local() as local:
-            async with opened(patience=30) as (link, peer):
+            async with opened(stall_seconds=30) as (link, peer):
                 moving, target = receive(link, 3 * CHUNK + 5)
                 link.receive_pipe(2, local.link_end.fileno(), window_bytes=CHUNK)
                 send(link, 2 * CHUNK)

@@ -41,7 +41,7 @@ def test_a_header_is_refused_or_taken_within_every_limit_and_written_back(
     assert frame.flags <= wire.DELTA
     assert frame.codec < wire.CODECS
     assert frame.raw_size <= min(max_chunk, wire.MAX_CHUNK_BYTES)
-    assert frame.offset + frame.raw_size <= wire.END_OF_FILES
+    assert frame.offset + frame.raw_size <= wire.MAX_FILE_BYTES
     if frame.flags or frame.codec:
         assert wire.CHECKSUM_BYTES < frame.wire_size <= frame.raw_size + wire.CHECKSUM_BYTES
     elif frame.raw_size:
@@ -75,7 +75,7 @@ def test_acknowledgements_are_refused_or_written_back(parts: list[bytes]) -> Non
     for ack in acks:
         assert AckKind(ack.kind)
         assert ack.object
-        assert ack.offset <= wire.END_OF_FILES
+        assert ack.offset <= wire.MAX_FILE_BYTES
 
 
 @pytest.mark.parametrize("kind", [FrameError, ChecksumError])
@@ -161,7 +161,7 @@ def test_content_may_be_memory_of_any_shape() -> None:
 
 
 def test_a_zero_run_ends_where_files_can() -> None:
-    room = wire.END_OF_FILES - ZEROS.offset
+    room = wire.MAX_FILE_BYTES - ZEROS.offset
     assert wire.read_zero_run(ZEROS, wire.write_zero_run(room)) == room
     for size in (0, room + 1, 2**64 - 1):
         with pytest.raises(FrameError, match="a zero run of"):

@@ -10,10 +10,15 @@ import pytest
 import trio
 import trio.testing
 
-from novacron.dwcp.amst.transfers import bodies
-from novacron.dwcp.amst.transfers.bodies import DICTIONARIES, Bodies, DictionariesAnswer, Held
+from novacron.dwcp.amst.transfers import message_compression
+from novacron.dwcp.amst.transfers.message_compression import (
+    DICTIONARIES,
+    DictionariesAnswer,
+    Held,
+    MessageCompressor,
+)
 from novacron.dwcp.errors import MessageError
-from novacron.dwcp.hde.dictionary import file_of, retrained_id, shipped_paths
+from novacron.dwcp.hde.dictionary import retrained_id, serialize_dictionary, shipped_paths
 from novacron.dwcp.hde.errors import CodedMessageError
 from novacron.dwcp.hde.messages import MessageCodec, is_encoded
 from novacron.dwcp.hde.training import train
@@ -45,11 +50,11 @@ async def parrot(session: PeerSession, body: bytes) -> bytes:
 class End:
     """A node with its bodies; what arrives for the method ``test.echo`` is decoded, and answered."""
 
-    def __init__(self, node: Node, found: Bodies) -> None:
+    def __init__(self, node: Node, found: MessageCompressor) -> None:
         self.node = node
         self.bodies = found
         self.arrived: list[bytes] = []
-        node.network.register_handler(DICTIONARIES, found.take_ask)
+        node.network.register_handler(DICTIONARIES, found.handle_negotiation)
         node.network.register_handler("test.echo", self._echo)
 
     async def _echo(self, session: PeerSession, body: bytes) -> bytes:
@@ -74,8 +79,8 @@ class End:
 @asynccontextmanager
 async def ends(
     certificates: Callable[[int], Certificates],
-    one: Bodies | None = None,
-    two: Bodies | None = None,
+    one: MessageCompressor | None = None,
+    two: MessageCompressor | None = None,
 ) -> AsyncIterator[tuple[End, End]]:
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
@@ -83,7 +88,7 @@ async def ends(
             second = await Node(2, certificates(2), seeds=(first.address,)).start(nursery)
             await first.wait_session(second)
             await second.wait_session(first)
-            a, b = End(first, one or Bodies()), End(second, two or Bodies())
+            a, b = End(first, one or MessageCompressor()), End(second, two or MessageCompressor())
             for end in (a, b):
                 nursery.start_soon(end.bodies.run)
             yield a, b
@@ -107,11 +112,18 @@ async def test_what_was_saved_is_counted(certificates: Callable[[int], Certifica
     async with ends(certificates) as (a, b):
         await a.ask(b)
         await until(lambda: a.agreed(b) == 1)
-        before = counted(bodies.MESSAGE_BYTES, "sent"), counted(bodies.SAVED_BYTES, "sent")
+        before = (
+            counted(message_compression.MESSAGE_BYTES, "sent"),
+            counted(message_compression.SAVED_BYTES, "sent"),
+        )
         session = a.session(b)
         body = a.bodies.encode(session, LONG)
-        assert counted(bodies.MESSAGE_BYTES, "sent") - before[0] == len(LONG)
-        assert counted(bodies.SAVED_BYTES, "sent") - before[1] == len(LONG) - len(body) > 0
+        assert counted(message_compression.MESSAGE_BYTES, "sent") - before[0] == len(LONG)
+        assert (
+            counted(message_compression.SAVED_BYTES, "sent") - before[1]
+            == len(LONG) - len(body)
+            > 0
+        )
 
 
 async def test_a_retrained_dictionary_is_used_where_both_hold_it(
@@ -119,12 +131,12 @@ async def test_a_retrained_dictionary_is_used_where_both_hold_it(
 ) -> None:
     made = train(messages(1500, seed=4)).dictionary
     path = tmp_path / "own.zdict"
-    path.write_bytes(file_of(made.id, made.content))
-    own = [Bodies(MessageCodec(str(path))) for _ in range(2)]
+    path.write_bytes(serialize_dictionary(made.id, made.content))
+    own = [MessageCompressor(MessageCodec(str(path))) for _ in range(2)]
     async with ends(certificates, *own) as (a, b):
         await a.ask(b)
         await until(lambda: a.agreed(b) == b.agreed(a) == made.id)
-    async with ends(certificates, Bodies(MessageCodec(str(path)))) as (a, b):
+    async with ends(certificates, MessageCompressor(MessageCodec(str(path)))) as (a, b):
         await b.ask(a)
         await until(lambda: a.agreed(b) == b.agreed(a) == 1)
 
@@ -136,7 +148,7 @@ async def test_one_of_the_same_id_and_another_content_is_not_used(
     other.load()
     (one,) = other.dictionaries
     other.add(train(messages(1500, seed=4)).dictionary._replace(id=one.id))
-    async with ends(certificates, Bodies(other)) as (a, b):
+    async with ends(certificates, MessageCompressor(other)) as (a, b):
         await a.ask(b)
         await b.ask(a)
         await trio.testing.wait_all_tasks_blocked(0.2)
@@ -151,7 +163,7 @@ async def test_a_node_with_a_damaged_dictionary_says_so_and_goes_on_without(
 ) -> None:
     path = tmp_path / "short.zdict"
     path.write_bytes(next(shipped_paths()).read_bytes()[:3000])
-    async with ends(certificates, Bodies(MessageCodec(str(path)))) as (a, b):
+    async with ends(certificates, MessageCompressor(MessageCodec(str(path)))) as (a, b):
         await until(lambda: "dwcp.hde.dictionary" in caplog.text)
         assert str(path) in caplog.text
         await a.ask(b)
@@ -197,7 +209,7 @@ async def test_what_cannot_be_decoded_is_refused_to_the_peer_that_sent_it(
         # The session goes on.
         assert await a.ask(b)
     with pytest.raises(CodedMessageError):
-        await Bodies().decode(b"\xc1\x07\x00\x01")
+        await MessageCompressor().decode(b"\xc1\x07\x00\x01")
 
 
 async def test_messages_are_kept_where_that_is_wanted_for_their_owner_alone(
@@ -205,14 +217,14 @@ async def test_messages_are_kept_where_that_is_wanted_for_their_owner_alone(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(bodies, "KEPT_MESSAGES", 3)
+    monkeypatch.setattr(message_compression, "MAX_SAMPLES", 3)
     directory = tmp_path / "dwcp" / "messages"
-    async with ends(certificates, Bodies(keep=directory)) as (a, b):
+    async with ends(certificates, MessageCompressor(sample_dir=directory)) as (a, b):
         found = messages(10, seed=9)
         for message in found:
             await a.ask(b, message)
         await until(lambda: directory.is_dir() and len(list(directory.iterdir())) == 3)
-        await a.ask(b, bytes(bodies.KEPT_BYTES + 1))
+        await a.ask(b, bytes(message_compression.MAX_SAMPLE_BYTES + 1))
         await until(lambda: {path.read_bytes() for path in directory.iterdir()} <= set(found))
         assert {path.stat().st_mode & 0o777 for path in directory.iterdir()} == {0o600}
         assert directory.stat().st_mode & 0o777 == 0o700
@@ -222,18 +234,18 @@ async def test_transfers_speak_so_and_their_files_arrive(
     certificates: Callable[[int], Certificates], tmp_path: Path
 ) -> None:
     async with pair(tmp_path, certificates) as both:
-        before = counted(bodies.SAVED_BYTES, "received")
+        before = counted(message_compression.SAVED_BYTES, "received")
         files = [random_file(tmp_path / "in" / f"disk-{n}.raw", 1000) for n in range(30)]
         for path in files:
             await (await both.send(path)).wait()
-        assert counted(bodies.SAVED_BYTES, "received") > before
+        assert counted(message_compression.SAVED_BYTES, "received") > before
         for path in files:
             assert (both.b.files / path.name).read_bytes() == path.read_bytes()
 
 
 def test_a_list_of_dictionaries_is_held_to_its_form() -> None:
     with pytest.raises(MessageError, match="digest"):
-        pack(bodies.DictionariesAsk([Held(1, b"short")]))
+        pack(message_compression.DictionariesAsk([Held(1, b"short")]))
     with pytest.raises(MessageError, match="dictionary"):
         unpack(DictionariesAnswer, b"\x81\xaadictionary\xce\x00\x01\x00\x00")
     assert retrained_id(b"x") >= 0x8000

@@ -22,30 +22,30 @@ class CountingLink:
 def test_what_arrives_between_two_counters_is_not_lost():
     link = CountingLink(sent=1000, wire=1100)
     share = WireShare(link, "sent", 50)
-    assert share.note(50) == 0
+    assert share.advance(50) == 0
     told = 0.0
     # The link had got further each time when it was asked.
     for moved, sent in ((150, 200), (350, 400), (450, 400)):
         link.count(1000 + sent, 1100 + sent * 1.1)
-        told += share.note(moved)
+        told += share.advance(moved)
     assert told == pytest.approx(440)
 
 
 def test_two_transfers_share_what_their_link_sent():
     link = CountingLink()
     ours, theirs = WireShare(link, "sent", 0), WireShare(link, "sent", 0)
-    ours.note(0)
-    theirs.note(0)
+    ours.advance(0)
+    theirs.advance(0)
     link.count(400, 440)
-    assert ours.note(100) == pytest.approx(110)
-    assert theirs.note(300) == pytest.approx(330)
+    assert ours.advance(100) == pytest.approx(110)
+    assert theirs.advance(300) == pytest.approx(330)
 
 
 def test_what_was_told_stays_when_the_link_is_gone():
     link = CountingLink(sent=10, wire=20)
     share = WireShare(link, "sent", 0)
-    share.note(0)
+    share.advance(0)
     link.count(110, 130)
-    assert share.note(100) == pytest.approx(110)
+    assert share.advance(100) == pytest.approx(110)
     link.count(0, 0)
-    assert share.note(100) == 0
+    assert share.advance(100) == 0

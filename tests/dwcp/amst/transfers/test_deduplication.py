@@ -169,7 +169,7 @@ async def test_a_block_that_is_damaged_is_moved_and_the_others_are_not(
         os.utime(arrived, ns=(stamp.st_atime_ns, stamp.st_mtime_ns))
         library = nodes.b.transfers.context.blocks
         assert library is not None
-        with library.index_of("default") as index:
+        with library.tenant_index("default") as index:
             assert index is not None
             with index._connection as connection:
                 changed = arrived.stat().st_ctime_ns
@@ -253,7 +253,7 @@ async def test_between_hosts_it_is_looked_until_nothing_is_found_for_long(
     new = tmp_path / "new.img"
     new.write_bytes(os.urandom(SIZE))
     async with two(tmp_path, certificates, dedup="auto") as nodes:
-        monkeypatch.setattr(Client, "on_this_host", lambda peer: False)
+        monkeypatch.setattr(Client, "is_same_host", lambda peer: False)
         handler = nodes.b.node.network._handlers["amst.blocks"]
         told = []
 
@@ -291,7 +291,7 @@ async def test_a_sender_that_knows_nothing_of_blocks_is_asked_for_none(
 ) -> None:
     async with two(tmp_path, certificates) as nodes:
         await sent(nodes, image)
-        monkeypatch.setattr(Outgoing, "_agree_on_dedup", AsyncMock(return_value="never"))
+        monkeypatch.setattr(Outgoing, "_negotiate_dedup", AsyncMock(return_value="never"))
         view = view_of(await sent(nodes, image, to="copy.img"))
         assert (view.bytes_moved, view.bytes_deduplicated) == (SIZE, 0)
 
@@ -471,7 +471,7 @@ async def test_blocks_are_taken_when_they_were_asked_for_and_at_no_other_time(
         nodes.wires.faults.chunk_delay = 0.05
         transfer = await nodes.send(image, to="copy.img", dedup="never", tenant="acme")
         await nodes.wait_moved(transfer, CHUNK)
-        ask = transfer.client.ask
+        ask = transfer.client.request
         page = Blocks(transfer.id, 0, 0, SIZE, b"", b"", True)
         for _ in range(200):
             with pytest.raises(MessageError, match="nobody asked"):

@@ -30,7 +30,7 @@ MakeCertificates = Callable[[int], Certificates]
 def eager_checkpoints(monkeypatch: pytest.MonkeyPatch) -> None:
     """A test does not take seconds; everything is recorded soon."""
     monkeypatch.setattr(incoming_file, "CHECKPOINT_SECONDS", 0.01)
-    monkeypatch.setattr(incoming_file, "_LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(incoming_file, "_POLL_INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr(incoming_file, "HAVE_CHUNKS", 13)  # so that resuming takes several pages
 
 
@@ -123,7 +123,7 @@ async def test_no_more_is_sent_again_than_was_not_on_record(
         await nodes.pause(transfer)
         moved = transfer.counters.progress().moved_bytes
         (found,) = cast(Incoming, nodes.received()).reception._files.values()
-        await until(lambda: found.held * CHUNK >= transfer.counters.progress().moved_bytes)
+        await until(lambda: found.held_chunks * CHUNK >= transfer.counters.progress().moved_bytes)
         await nodes.b.die()
         await nodes.revive(nodes.b)
         await transfer.control("resume")

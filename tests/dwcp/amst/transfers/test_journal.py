@@ -31,7 +31,7 @@ def leaves(first: int, count: int) -> array[int]:
 
 
 def bits(*found: runs.Run) -> bytes:
-    return bytes(runs.bits_of(found, CHUNKS))
+    return bytes(runs.bitmap_from_runs(found, CHUNKS))
 
 
 def claimed(journal: Journal) -> dict[int, int]:
@@ -177,7 +177,7 @@ def test_a_claim_beyond_the_object_is_not_believed(tmp_path: Path) -> None:
     path = tmp_path / "journal"
     journal = create_journal(path, SUBJECT)
     for part in ([(CHUNKS - 1, 2)], [(0, 1 << 59)]):
-        record, _ = module._pack(part, [array("I", [1])], journal._check)
+        record, _ = module._pack_record(part, [array("I", [1])], journal._check)
         data = path.read_bytes()
         path.write_bytes(data + record)
         assert reopened(path) == {}

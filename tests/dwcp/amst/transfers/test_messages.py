@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from novacron.dwcp.amst.transfers import messages as transfer_messages
-from novacron.dwcp.amst.transfers.client import BusyError, error_of
+from novacron.dwcp.amst.transfers.client import BusyError, to_exception
 from novacron.dwcp.amst.transfers.messages import (
     HAVE_CHUNKS,
     MAX_ENTRIES,
@@ -137,23 +137,28 @@ def test_no_values_do_anything_but_be_refused_or_taken(
 
 
 def test_an_error_is_the_same_kind_on_the_other_side() -> None:
-    told = error_of(TROUBLE, "node-2")
+    told = to_exception(TROUBLE, "node-2")
     assert type(told) is NoSpaceError
     assert (told.what, told.why, told.remedy) == ("no room", "5 bytes are free", "free some")
     assert told.key == "dwcp.amst.directories of node node-2"
-    busy = error_of(Trouble.of(BusyError("full")), "n")
+    busy = to_exception(Trouble.from_error(BusyError("full")), "n")
     assert type(busy) is BusyError
     assert busy.retryable
-    assert type(error_of(Trouble.of(SourceChangedError("it changed")), "n")) is SourceChangedError
+    assert (
+        type(to_exception(Trouble.from_error(SourceChangedError("it changed")), "n"))
+        is SourceChangedError
+    )
 
 
 def test_an_error_of_a_newer_version_is_a_permanent_refusal() -> None:
-    told = error_of(TROUBLE._replace(code="dwcp.of_the_future"), "n")
+    told = to_exception(TROUBLE._replace(code="dwcp.of_the_future"), "n")
     assert type(told) is TransferRefusedError
     assert not told.retryable
 
 
 def test_what_is_too_long_to_be_told_is_cut() -> None:
-    trouble = Trouble.of(NoSpaceError("ü" * 2000, why="y" * 9000, remedy="z" * 5000, key="k" * 500))
+    trouble = Trouble.from_error(
+        NoSpaceError("ü" * 2000, why="y" * 9000, remedy="z" * 5000, key="k" * 500)
+    )
     assert unpack(Begun, pack(Begun(trouble, "crc32", False, ""))).trouble == trouble
     assert trouble.what == "ü" * 512

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from novacron.dwcp.amst.transfers.outgoing_file import OutgoingFile
-from novacron.dwcp.amst.transfers.reception import Reception
+from novacron.dwcp.amst.transfers.reception import ReceiveAttempt
 from novacron.dwcp.amst.transfers.sources import Sources
 from novacron.dwcp.errors import DwcpError, ObjectRefusedError
 from tests.dwcp.amst.pair import CHUNK, digest, pair, random_file, view_of
@@ -61,14 +61,14 @@ async def test_a_file_that_fails_in_a_way_nobody_foresaw_fails_alone(
     tmp_path: Path, certificates: MakeCertificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     odd, fine = random_file(tmp_path / "vm" / "odd", 9), random_file(tmp_path / "vm" / "z", CHUNK)
-    real = OutgoingFile._find_held
+    real = OutgoingFile._find_existing_data
 
     async def find_held(self: Any, each: Any, *args: Any) -> Any:
         if self._entry.path == "vm/odd":
             raise OverflowError("too odd")
         return await real(self, each, *args)
 
-    monkeypatch.setattr(OutgoingFile, "_find_held", find_held)
+    monkeypatch.setattr(OutgoingFile, "_find_existing_data", find_held)
     async with pair(tmp_path, certificates) as nodes:
         transfer = await nodes.send(odd.parent)
         with pytest.raises(ObjectRefusedError, match="1 of 3 files"):
@@ -93,7 +93,7 @@ async def test_a_transfer_that_fails_in_a_way_nobody_foresaw_fails_alone(
             if side == "sender":
                 patched.setattr(Sources, "entries", fail)
             else:
-                patched.setattr(Reception, "_accept_entries", fail)
+                patched.setattr(ReceiveAttempt, "_accept_entries", fail)
             with pytest.raises(DwcpError, match="not foreseen") as caught:
                 await (await nodes.send(source)).wait()
             assert "OverflowError: too odd" in caught.value.why

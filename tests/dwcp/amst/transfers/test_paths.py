@@ -14,7 +14,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from novacron.dwcp.amst.transfers.paths import Confinement, Place, fault_of_name, fault_of_path
+from novacron.dwcp.amst.transfers.paths import Confinement, PathHandle, validate_name, validate_path
 from novacron.dwcp.errors import PathDeniedError, TargetWriteError
 from tests.sampling import examples
 
@@ -42,7 +42,7 @@ class Ground:
             if not path.is_relative_to(self.first) and not path.is_relative_to(self.second)
         )
 
-    def where(self, place: Place) -> str:
+    def where(self, place: PathHandle) -> str:
         with place:
             return os.path.join(os.readlink(f"/proc/self/fd/{place.descriptor}"), place.name)
 
@@ -310,10 +310,10 @@ def test_no_path_whatever_leads_outside(
 
 @given(st.text(max_size=300))
 def test_a_name_without_fault_is_one_that_can_be_made(name: str) -> None:
-    if fault_of_name(name):
+    if validate_name(name):
         return
     assert "/" not in name
     assert name not in ("", ".", "..")
     assert len(name.encode()) <= 255
     assert name.isprintable() or not any(ord(character) < 32 for character in name)
-    assert not fault_of_path(f"a/{name}/b")
+    assert not validate_path(f"a/{name}/b")

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import trio
 
-from novacron.dwcp.amst.transfers.bodies import Bodies
 from novacron.dwcp.amst.transfers.incoming import Incoming
+from novacron.dwcp.amst.transfers.message_compression import MessageCompressor
 from novacron.dwcp.amst.transfers.messages import (
     Begin,
     Begun,
@@ -354,14 +354,16 @@ async def test_another_node_cannot_touch_a_transfer(
         await nodes.wait_moved(transfer, CHUNK)
         service = nodes.b.transfers._handlers
         with pytest.raises(Exception, match="does not know the transfer"):
-            service._registry.of_peer(Incoming, "00000000-0000-4000-8000-00000000ffff", transfer.id)
+            service._registry.get_for_peer(
+                Incoming, "00000000-0000-4000-8000-00000000ffff", transfer.id
+            )
         with pytest.raises(TransferRefusedError, match="another one's"):
-            service._admit(
+            service._admit_transfer(
                 "00000000-0000-4000-8000-00000000ffff",
                 Begin(transfer.id, bytes(16), "x", False, False, "refuse", 1, None),
             )
         with pytest.raises(TransferRefusedError, match="not asked for"):
-            service._admit(
+            service._admit_transfer(
                 nodes.a.id,
                 Begin(bytes(16), bytes(16), "x", False, False, "refuse", 1, bytes(16)),
             )
@@ -375,7 +377,7 @@ class ByHand:
         self.id = os.urandom(16)
         self.link = nodes.wires.link_of(nodes.a.id)
         self._session = nodes.a.node.network.session(nodes.b.id)
-        self._bodies = Bodies()
+        self._bodies = MessageCompressor()
 
     async def ask(self, method: str, message: Any, answer: type[Any]) -> Any:
         assert self._session is not None

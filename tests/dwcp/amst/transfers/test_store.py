@@ -11,7 +11,7 @@ import pytest
 from novacron.dwcp.amst.transfers.counters import Totals
 from novacron.dwcp.amst.transfers.options import TransferOptions
 from novacron.dwcp.amst.transfers.store import (
-    KEPT_ENDED,
+    MAX_ENDED,
     IncomingStore,
     Ledger,
     OutgoingStore,
@@ -71,12 +71,12 @@ def test_what_is_saved_is_loaded_the_oldest_first(tmp_path: Path) -> None:
 def test_of_what_is_over_only_the_last_are_kept(tmp_path: Path) -> None:
     store = OutgoingStore(tmp_path)
     store.load()
-    for number in range(KEPT_ENDED + 5):
+    for number in range(MAX_ENDED + 5):
         store.save(outgoing(number, ended=True))
     store.save(outgoing(0)._replace(id="f" * 32))  # older than all, and under way
-    assert len(store.load()) == KEPT_ENDED + 1
-    assert len(os.listdir(tmp_path)) == KEPT_ENDED + 1
-    assert store.load()[-1].id == outgoing(KEPT_ENDED + 4).id
+    assert len(store.load()) == MAX_ENDED + 1
+    assert len(os.listdir(tmp_path)) == MAX_ENDED + 1
+    assert store.load()[-1].id == outgoing(MAX_ENDED + 4).id
 
 
 @pytest.mark.parametrize(
@@ -146,14 +146,14 @@ def test_a_record_that_was_copied_elsewhere_is_not_believed(tmp_path: Path) -> N
 
 def test_the_age_is_that_of_the_last_change(tmp_path: Path) -> None:
     store = IncomingStore(tmp_path)
-    assert store.age(ID) == 0.0
+    assert store.age_seconds(ID) == 0.0
     store.save(incoming())
     old = time.time() - 5000
     for path in (tmp_path / ID, tmp_path / ID / "transfer.json"):
         os.utime(path, (old, old))
-    assert store.age(ID) > 4000
+    assert store.age_seconds(ID) > 4000
     (tmp_path / ID / "entries").touch()
-    assert store.age(ID) < 4000
+    assert store.age_seconds(ID) < 4000
 
 
 # --- The ledger -------------------------------------------------------------------------------
@@ -165,15 +165,15 @@ def identity(number: int) -> bytes:
 
 def test_a_ledger_remembers_what_was_opened_and_finished(tmp_path: Path) -> None:
     ledger = Ledger(tmp_path)
-    ledger.note_open([("a", identity(1)), ("dir/ü", identity(2))])
-    ledger.note_finished([("a", identity(1))])
+    ledger.record_opened([("a", identity(1)), ("dir/ü", identity(2))])
+    ledger.record_finished([("a", identity(1))])
     ledger.close()
     again = Ledger(tmp_path)
     # Until its part file is known to be gone, a finished file may have one.
     assert again.opened == {"a": identity(1).hex(), "dir/ü": identity(2).hex()}
     assert again.has_finished("a", identity(1))
     assert not again.has_finished("dir/ü", identity(2))
-    again.note_gone(["a"])
+    again.record_removed(["a"])
     again.close()
     last = Ledger(tmp_path)
     assert last.opened == {"dir/ü": identity(2).hex()}
@@ -185,7 +185,7 @@ def test_a_torn_line_is_as_if_it_had_not_been_written_and_later_ones_are_read(
     tmp_path: Path,
 ) -> None:
     ledger = Ledger(tmp_path)
-    ledger.note_open([("a", identity(1)), ("b", identity(2))])
+    ledger.record_opened([("a", identity(1)), ("b", identity(2))])
     ledger.close()
     path = tmp_path / "entries"
     whole = path.read_bytes()
@@ -193,7 +193,7 @@ def test_a_torn_line_is_as_if_it_had_not_been_written_and_later_ones_are_read(
     for cut in range(len(whole)):
         path.write_bytes(whole[:cut])
         again = Ledger(tmp_path)
-        again.note_open([("c", identity(3))])
+        again.record_opened([("c", identity(3))])
         again.close()
         found = Ledger(tmp_path).opened
         assert found["c"] == identity(3).hex()
@@ -218,7 +218,7 @@ def test_how_a_transfer_was_encoded_is_kept(tmp_path: Path) -> None:
     store.save(outgoing(1)._replace(options=options, totals=Totals(coding=REPORT.as_json())))
     (loaded,) = store.load()
     assert loaded.options.codec == "zstd:-3"
-    assert CodingReport.of_json(loaded.totals.coding) == REPORT
+    assert CodingReport.from_json(loaded.totals.coding) == REPORT
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,12 @@ import pytest
 from novacron.dwcp import runs
 from novacron.dwcp.amst.transfers.journal import Journal, Subject, create_journal, open_journal
 from novacron.dwcp.amst.transfers.paths import Confinement
-from novacron.dwcp.amst.transfers.targets import PartFile, create_part, found_at, open_part
+from novacron.dwcp.amst.transfers.targets import (
+    PartFile,
+    create_partial_file,
+    open_partial_file,
+    stat_destination,
+)
 from novacron.dwcp.chunks import wrong_chunks
 from novacron.dwcp.errors import JournalError
 from tests.boot.crash_disk import VARIANTS, CrashDisk, read_tree, write_tree
@@ -66,16 +71,16 @@ def receive(root: Path, overwrite: bool) -> str:
         else:
             found = f"{runs.count_set(journal.bits)} chunks"
         try:
-            part = open_part(place, TRANSFER, len(CONTENT))
+            part = open_partial_file(place, TRANSFER, len(CONTENT))
             if part is None:
-                if found_at(place) == (len(CONTENT), TIME):
+                if stat_destination(place) == (len(CONTENT), TIME):
                     return f"finished with {found}"
                 # Whatever the journal says is gone with the part file.
                 journal.close()
                 journal = create_journal(path, SUBJECT)
-                part = create_part(place, TRANSFER, len(CONTENT), overwrite=overwrite)
+                part = create_partial_file(place, TRANSFER, len(CONTENT), overwrite=overwrite)
             with part:
-                for run in runs.runs_of(journal.bits, CHUNKS):
+                for run in runs.iter_runs(journal.bits, CHUNKS):
                     wrong = wrong_chunks(part.descriptor, len(CONTENT), CHUNK, run, journal.leaves)
                     assert not wrong, "the journal said that these are durable"
                     assert all(

@@ -18,9 +18,9 @@ from novacron.dwcp.hde.blocks.core import (
     Block,
     Chunk,
     Coverage,
-    Tally,
+    MatchSummary,
     pack_places,
-    pieces,
+    split_by_chunk,
     unpack_blocks,
 )
 
@@ -95,7 +95,7 @@ def cover(blocks: list[Block], held: bytes, size: int, told: int) -> list[Chunk]
     coverage = Coverage(size, CHUNK)
     found = []
     for index, (offset, length, _) in enumerate(blocks):
-        for chunk, start, part in pieces(offset, length, CHUNK):
+        for chunk, start, part in split_by_chunk(offset, length, CHUNK):
             found.append(coverage.add(chunk, start, part, runs.is_set(held, index)))
     found.append(coverage.finish(told))
     return [chunk for chunk in found if chunk is not None]
@@ -133,11 +133,11 @@ def test_what_the_sender_remembers_adds_up_to_what_is_held(
     layout: list[tuple[int, int, bool]],
 ) -> None:
     blocks, held, end = laid_out(layout)
-    tally = Tally(end, CHUNK)
+    tally = MatchSummary(end, CHUNK)
     tally.add(blocks, held)
     tally.finish(end)
     held_bytes = sum(size for _, size, is_held in layout if is_held)
-    bits = runs.bits_of([(0, -(-end // CHUNK))] if end else [], -(-end // CHUNK))
+    bits = runs.bitmap_from_runs([(0, -(-end // CHUNK))] if end else [], -(-end // CHUNK))
     nothing = bytes(len(bits))
     parts = sum(size for _, size in tally.ranges(nothing))
     assert tally.whole_bytes(bits) + parts == held_bytes
@@ -158,7 +158,7 @@ def test_a_sender_forgets_parts_past_its_limit_and_no_whole_chunk(
         # The first halves, and all of the last chunk.
         if index % 2 == 0 or index == 19:
             runs.set_run(held, index, 1)
-    tally = Tally(10 * CHUNK, CHUNK)
+    tally = MatchSummary(10 * CHUNK, CHUNK)
     tally.add(both, bytes(held))
     tally.finish(10 * CHUNK)
     assert tally.ranges(bytes(2)) == [(0, 500), (1000, 500), (2000, 500)]

@@ -14,13 +14,13 @@ from zlib import crc32
 import pytest
 
 from novacron.dwcp import runs
-from novacron.dwcp.chunks import extents, take
+from novacron.dwcp.chunks import data_extents, take
+from novacron.dwcp.hde.blocks.chunking import Checksums, iter_blocks, load_chunker
 from novacron.dwcp.hde.blocks.core import SCHEME, Block
-from novacron.dwcp.hde.blocks.cutting import Checksums, blocks_of, find_cut
 from novacron.units import MIB
 
 CHUNK = 1 << 20
-CUT, WHY = find_cut()
+CUT, WHY = load_chunker()
 
 
 @contextmanager
@@ -35,7 +35,7 @@ def opened(path: Path) -> Iterator[int]:
 def cut(path: Path, checksums: Checksums | None = None) -> list[Block]:
     assert CUT is not None, WHY
     with opened(path) as descriptor:
-        return list(blocks_of(descriptor, path.stat().st_size, CUT, checksums=checksums))
+        return list(iter_blocks(descriptor, path.stat().st_size, CUT, checksums=checksums))
 
 
 def noise(size: int, seed: int = 7) -> bytes:
@@ -78,7 +78,7 @@ def test_holes_and_zeros_are_in_no_block(tmp_path: Path) -> None:
         file.seek(30 * MIB + 5)
         file.write(b"x")
     with opened(path) as descriptor:
-        found = list(extents(descriptor, 0, 40 * MIB))
+        found = list(data_extents(descriptor, 0, 40 * MIB))
     assert found[0][0] == 10 * MIB
     blocks = cut(path)
     covered = sum(size for _, size, _ in blocks)
@@ -112,7 +112,7 @@ def test_a_file_that_becomes_shorter_while_it_is_cut_is_an_error(tmp_path: Path)
     path.write_bytes(noise(12 * MIB))
     assert CUT is not None
     with opened(path) as descriptor:
-        blocks = blocks_of(descriptor, 12 * MIB, CUT)
+        blocks = iter_blocks(descriptor, 12 * MIB, CUT)
         assert len(take(blocks, 3)) == 3
         os.truncate(path, 5 * MIB)
         with pytest.raises(EOFError):

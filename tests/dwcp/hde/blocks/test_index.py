@@ -12,7 +12,13 @@ from typing import cast
 import pytest
 
 from novacron.dwcp.hde.blocks.core import Block, Stamp
-from novacron.dwcp.hde.blocks.index import CANDIDATES, BlockIndex, file_name, open_index, tenant_of
+from novacron.dwcp.hde.blocks.index import (
+    MAX_CANDIDATES,
+    BlockIndex,
+    index_file_name,
+    open_index,
+    read_tenant,
+)
 
 STAMP = Stamp(1000, 5, 6, 42)
 
@@ -32,14 +38,14 @@ def some(count: int, seed: int = 0) -> list[Block]:
 
 
 def add(index: BlockIndex, path: bytes, blocks: list[Block], stamp: Stamp = STAMP) -> int:
-    file = index.begin(path, stamp)
+    file = index.begin_file(path, stamp)
     index.add(file, blocks)
-    index.complete(file)
+    index.mark_complete(file)
     return file
 
 
 def has_path(index: BlockIndex, path: bytes) -> bool:
-    return bool(index._rows("SELECT 1 FROM files WHERE path = ?", path))
+    return bool(index._query("SELECT 1 FROM files WHERE path = ?", path))
 
 
 def test_blocks_are_found_where_they_were_put(index: BlockIndex) -> None:
@@ -52,25 +58,25 @@ def test_blocks_are_found_where_they_were_put(index: BlockIndex) -> None:
         *[[(file, b"/a", STAMP, offset, size)] for offset, size, _ in blocks],
         [],
     ]
-    assert index.knows(b"/a", STAMP)
-    assert not index.knows(b"/a", STAMP._replace(mtime_ns=6))
-    assert not index.knows(b"/b", STAMP)
+    assert index.is_indexed(b"/a", STAMP)
+    assert not index.is_indexed(b"/a", STAMP._replace(mtime_ns=6))
+    assert not index.is_indexed(b"/b", STAMP)
 
 
 def test_a_file_with_numbers_that_sqlite_does_not_hold_is_indexed(index: BlockIndex) -> None:
     found = {"st_size": 1000, "st_mtime_ns": 1 << 65, "st_ctime_ns": 6, "st_ino": (1 << 64) - 1}
-    stamp = Stamp.of(cast(os.stat_result, SimpleNamespace(**found)))
+    stamp = Stamp.from_stat(cast(os.stat_result, SimpleNamespace(**found)))
     add(index, b"/a", some(3), stamp)
-    assert index.knows(b"/a", stamp)
-    assert not index.knows(b"/a", STAMP)
+    assert index.is_indexed(b"/a", stamp)
+    assert not index.is_indexed(b"/a", STAMP)
 
 
 def test_of_a_block_that_lies_in_many_places_a_few_are_told(index: BlockIndex) -> None:
     [block] = some(1)
-    for number in range(CANDIDATES + 3):
+    for number in range(MAX_CANDIDATES + 3):
         add(index, b"/%d" % number, [block])
     [places] = index.find([block[2]])
-    assert len(places) == CANDIDATES
+    assert len(places) == MAX_CANDIDATES
 
 
 def test_a_file_that_is_indexed_anew_replaces_what_was_known_of_its_path(
@@ -80,15 +86,15 @@ def test_a_file_that_is_indexed_anew_replaces_what_was_known_of_its_path(
     add(index, b"/a", some(5, 1), STAMP._replace(inode=43))
     assert index.find([digest for _, _, digest in some(5)]) == [[]] * 5
     assert all(index.find([digest for _, _, digest in some(5, 1)]))
-    assert index.facts().files == 1
+    assert index.statistics().files == 1
 
 
 def test_what_is_forgotten_is_not_found(index: BlockIndex) -> None:
     file = add(index, b"/a", some(5))
     places = [places[0] for places in index.find([digest for _, _, digest in some(2)])]
-    index.forget_blocks(places)
+    index.remove_blocks(places)
     assert [bool(p) for p in index.find([d for _, _, d in some(5)])] == [False] * 2 + [True] * 3
-    index.forget([file])
+    index.remove_files([file])
     assert index.empty
     index.add(file, some(5))  # by whoever was indexing it
     assert index.empty
@@ -119,13 +125,13 @@ def test_an_index_gives_back_the_room_of_what_it_forgets(index: BlockIndex) -> N
 def test_it_is_there_again_after_a_restart_but_for_what_was_not_complete(tmp_path: Path) -> None:
     first = open_index(tmp_path, "acme")
     add(first, b"/a", some(3))
-    half = first.begin(b"/half", STAMP)
+    half = first.begin_file(b"/half", STAMP)
     first.add(half, some(3, 1))
     first.close()
     second = open_index(tmp_path, "acme")
     assert has_path(second, b"/a")
     assert not has_path(second, b"/half")
-    assert second.facts().tenant == "acme"
+    assert second.statistics().tenant == "acme"
     second.close()
     assert (second.path.stat().st_mode & 0o777) == 0o600
 
@@ -162,14 +168,14 @@ def test_an_index_that_was_put_in_the_place_of_another_tenants_is_not_used(tmp_p
     theirs = open_index(tmp_path, "theirs")
     add(theirs, b"/secret", some(3))
     theirs.close()
-    os.rename(theirs.path, tmp_path / file_name("ours"))
-    assert tenant_of(tmp_path / file_name("ours")) is None
+    os.rename(theirs.path, tmp_path / index_file_name("ours"))
+    assert read_tenant(tmp_path / index_file_name("ours")) is None
     ours = open_index(tmp_path, "ours")
     assert ours.empty
     ours.close()
 
 
 def test_no_name_of_a_tenant_leads_anywhere_else(tmp_path: Path) -> None:
-    names = {file_name(name) for name in ("a", "A", "../a", "/etc/passwd", "a/b", "ä" * 60)}
+    names = {index_file_name(name) for name in ("a", "A", "../a", "/etc/passwd", "a/b", "ä" * 60)}
     assert len(names) == 6
     assert all("/" not in name and len(name) < 64 for name in names)

@@ -28,10 +28,13 @@ def test_what_is_marked_is_looked_at_by_its_tenant_alone(
     path.touch()
     if mark is not None:
         descriptor = os.open(path, os.O_RDWR)
-        ownership.mark(descriptor, mark)
+        ownership.label_file(descriptor, mark)
         os.close(descriptor)
     with path.open() as file:
-        assert ownership.is_of(file.fileno(), tenant, default="default", indexed=indexed) is allowed
+        assert (
+            ownership.belongs_to(file.fileno(), tenant, default="default", indexed=indexed)
+            is allowed
+        )
 
 
 @pytest.mark.parametrize("indexed", [True, False])
@@ -46,7 +49,7 @@ def test_where_there_are_no_marks_the_index_says_whose_a_file_is(
     monkeypatch.setattr(os, "setxattr", refuse)
     monkeypatch.setattr(os, "getxattr", refuse)
     with path.open() as file:
-        ownership.mark(file.fileno(), "acme")
+        ownership.label_file(file.fileno(), "acme")
         for tenant in ("acme", "default"):
-            found = ownership.is_of(file.fileno(), tenant, default="default", indexed=indexed)
+            found = ownership.belongs_to(file.fileno(), tenant, default="default", indexed=indexed)
             assert found is indexed

@@ -20,15 +20,15 @@ from novacron.orchestration.requests import (
 )
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError
 from novacron.vm.spec import new_id
-from tests.orchestration.hosts import MIB, bring, create, ended, failure, restore, take, until
+from tests.orchestration.qemu_host import MIB, bring, create, ended, failure, restore, take, until
 from tests.orchestration.replicas import content
 from tests.orchestration.vms.test_snapshots import die
 from tests.sampling import share
 
 
 def path_of(parts, disk, vm):
-    [found] = (one for one in parts.inventory.machine(vm).disks if one.name == disk)
-    return parts.pools.get(found.pool).place(found.file)
+    [found] = (one for one in parts.inventory.find_vm(vm).disks if one.name == disk)
+    return parts.pools.get(found.pool).path_of(found.file)
 
 
 def write(parts, byte, disk="root", vm="web"):
@@ -66,7 +66,7 @@ async def purge(parts, entry):
 
 async def add_disk(parts):
     request = AddDisk(vm="web", name="data", size_bytes=MIB)
-    await ended(parts, await parts.machines.add_disk(request, "test"))
+    await ended(parts, await parts.vms.add_disk(request, "test"))
 
 
 async def with_one_entry(parts, **more):
@@ -95,7 +95,7 @@ async def test_a_restore_keeps_later_writes_and_disks_and_is_undone_without_loss
         [entry] = await entries(parts)
         assert (entry["id"], entry["disks"]) == (result["trash"][0]["id"], ["root", "data"])
         assert len(overlays(parts)) == 4
-        assert [one["name"] for one in (await parts.machines.view("web"))["snapshots"]] == ["first"]
+        assert [one["name"] for one in (await parts.vms.view("web"))["snapshots"]] == ["first"]
 
         write(parts, 4)
         [displaced] = (await bring_back(parts, entry))["trash"]
@@ -109,7 +109,7 @@ async def test_a_restore_keeps_later_writes_and_disks_and_is_undone_without_loss
 async def test_uefi_variables_go_with_their_disks(host):
     async with host.running() as parts:
         vm = await create(parts, "web", start=False, firmware="uefi")
-        home = parts.pools.get("local").machines / vm.id
+        home = parts.pools.get("local").vms / vm.id
         variables = home / "uefi-variables.fd"
         variables.write_bytes(b"then")
         await take(parts, "first")
@@ -126,12 +126,12 @@ async def test_a_removed_disk_is_attached_again(host):
         await create(parts, "web", start=False)
         await add_disk(parts)
         write(parts, 3, "data")
-        removal = await parts.machines.remove_disk(RemoveDisk(vm="web", disk="data"), "test")
+        removal = await parts.vms.remove_disk(RemoveDisk(vm="web", disk="data"), "test")
         [entry] = (await ended(parts, removal))["trash"]
         await add_disk(parts)
         with pytest.raises(VmConflictError):
             await bring_back(parts, entry)
-        await ended(parts, await parts.machines.start(OfVm(vm="web"), "test"))
+        await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))
         await bring_back(parts, entry, "old")
         assert (read(parts, "old"), read(parts, "data"), await entries(parts)) == (3, 0, [])
 
@@ -142,7 +142,7 @@ async def test_an_entry_outlives_its_vm_with_its_image_and_becomes_a_new_vm(host
     async with host.running() as parts:
         await bring(parts, "base", image, "disk")
         entry = await with_one_entry(parts, image="base")
-        result = await ended(parts, await parts.machines.delete(DeleteVm(vm="web"), "test"))
+        result = await ended(parts, await parts.vms.delete(DeleteVm(vm="web"), "test"))
         assert [(one["id"], one["kind"]) for one in result["trash"]] == [(entry["id"], "vm")]
         assert len(overlays(parts)) == 2
     async with host.running() as parts:
@@ -150,7 +150,7 @@ async def test_an_entry_outlives_its_vm_with_its_image_and_becomes_a_new_vm(host
             await parts.images.delete("base")
         assert (await bring_back(parts, entry, "again"))["id"] != entry["vm_id"]
         assert (read(parts, vm="again"), await entries(parts)) == (2, [])
-        await ended(parts, await parts.machines.start(OfVm(vm="again"), "test"))
+        await ended(parts, await parts.vms.start(OfVm(vm="again"), "test"))
 
 
 async def test_what_an_earlier_release_set_aside_is_listed_and_restored(host):
@@ -175,9 +175,9 @@ async def test_orphaned_files_return_to_their_place(host):
     async with host.running() as parts:
         vm = await create(parts, "web", start=False)
         name = f"machines/{vm.id}/stray.qcow2"
-        stray = parts.pools.get("local").place(name)
+        stray = parts.pools.get("local").path_of(name)
         stray.write_bytes(b"data")
-        await parts.trash_store.keep_orphans("local", [name])
+        await parts.trash_store.add_orphans("local", [name])
         [entry] = await entries(parts)
         assert not stray.exists()
         await bring_back(parts, entry)
@@ -194,16 +194,14 @@ async def test_a_rollback_keeps_what_the_guest_has_written(host, monkeypatch):
 
         await with_one_entry(parts)
         write(parts, 5)
-        vm = parts.inventory.machine("web")
+        vm = parts.inventory.find_vm("web")
         await parts.inventory.update(vm.id, wanted="running")
         with monkeypatch.context() as patched:
             patched.setattr(parts.power, "start", runs_and_fails)
             with pytest.raises(AssertionError, match="QEMU has ended"):
                 await create(parts, "new")
-            restoring = await parts.machines.restore(
-                RestoreSnapshot(vm="web", snapshot="first"), "test"
-            )
-            stopping = await parts.machines.stop(StopVm(vm="web"), "test")
+            restoring = await parts.vms.restore(RestoreSnapshot(vm="web", snapshot="first"), "test")
+            stopping = await parts.vms.stop(StopVm(vm="web"), "test")
             await failure(parts, restoring)
             await ended(parts, stopping)
             await idle(parts)
@@ -222,7 +220,7 @@ async def test_entries_migrate_with_their_vm(hosts):
         state = await with_one_entry(a)
         await add_disk(a)
         write(a, 3, "data")
-        removal = await a.machines.remove_disk(RemoveDisk(vm="web", disk="data"), "test")
+        removal = await a.vms.remove_disk(RemoveDisk(vm="web", disk="data"), "test")
         [disk] = (await ended(a, removal))["trash"]
         await ended(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
         assert (await entries(a), len(await entries(b))) == ([], 2)
@@ -258,7 +256,7 @@ async def test_queued_tasks_are_checked_when_they_run(host):
     async with host.running() as parts:
         await create(parts, "web")
         await take(parts, "first", memory=False)
-        vms = parts.machines
+        vms = parts.vms
         blocker = await vms.stop(StopVm(vm="web", timeout=600), "test")
         first = {"vm": "web", "snapshot": "first"}
         root = {"vm": "web", "disk": "root"}
@@ -278,7 +276,9 @@ async def test_queued_tasks_are_checked_when_they_run(host):
         ]
         if parts.tasks.view(blocker.id)["state"] in ("waiting", "running"):
             await parts.tasks.cancel(blocker.id)
-        codes = [((await parts.tasks.ended(task.id)).error or {}).get("code") for task, _ in queued]
+        codes = [
+            ((await parts.tasks.wait_ended(task.id)).error or {}).get("code") for task, _ in queued
+        ]
         assert codes == [code for _, code in queued]
         assert (await ended(parts, grown))["size_bytes"] == 11 * MIB
 
@@ -299,17 +299,17 @@ async def test_a_restore_ends_well_after_its_node_was_killed(host, kind, moment)
             await with_one_entry(parts)
         else:
             await create(parts, "web", start=False)
-        stray = f"machines/{parts.inventory.machine('web').id}/stray"
+        stray = f"machines/{parts.inventory.find_vm('web').id}/stray"
         if kind == "vm":
-            await ended(parts, await parts.machines.delete(DeleteVm(vm="web"), "test"))
+            await ended(parts, await parts.vms.delete(DeleteVm(vm="web"), "test"))
         elif kind == "disk":
             await add_disk(parts)
             write(parts, 2, "data")
             removal = RemoveDisk(vm="web", disk="data")
-            await ended(parts, await parts.machines.remove_disk(removal, "test"))
+            await ended(parts, await parts.vms.remove_disk(removal, "test"))
         elif kind == "files":
-            parts.pools.get("local").place(stray).write_bytes(b"data")
-            await parts.trash_store.keep_orphans("local", [stray])
+            parts.pools.get("local").path_of(stray).write_bytes(b"data")
+            await parts.trash_store.add_orphans("local", [stray])
         await idle(parts)
         [entry] = parts.trash_store.entries()
     name = "web" if kind == "vm" else None
@@ -319,7 +319,7 @@ async def test_a_restore_ends_well_after_its_node_was_killed(host, kind, moment)
         assert await entries(parts) == []
         assert {task["state"] for task in parts.tasks.list()} == {"done"}
         if kind == "files":
-            assert parts.pools.get("local").place(stray).read_bytes() == b"data"
+            assert parts.pools.get("local").path_of(stray).read_bytes() == b"data"
         else:
             assert read(parts, "data" if kind == "disk" else "root") == 2
             assert (await parts.pool_service.check())["findings"] == []

@@ -24,11 +24,11 @@ async def old_chain(driver, length):
     owner.disk, owner.expected = names[0], {names[0]: owner.expected[owner.disk]}
     await owner.create()
     await owner.write(3, 1, 7)
-    second = driver.pool.place(names[1])
+    second = driver.pool.path_of(names[1])
     qemu_img("create", "-f", "qcow2", "-F", "qcow2", "-b", f"../../{names[0]}", second)
     template = second.read_bytes()
     for backing, name in pairwise(names[1:]):
-        driver.pool.place(name).write_bytes(template.replace(names[0].encode(), backing.encode()))
+        driver.pool.path_of(name).write_bytes(template.replace(names[0].encode(), backing.encode()))
     owner.disk, owner.expected = names[-1], {names[-1]: owner.expected[names[0]]}
     return owner
 
@@ -47,9 +47,12 @@ async def test_only_its_own_qemu_repairs_a_chain_that_is_open(driver, monkeypatc
     async with owner.running() as guest:
         monkeypatch.setattr(chains, "SAFE_PATH_BYTES", 0)
         await driver.prepare(owner.disk)
-        assert len(chains.to_shorten(driver.pool, chains.read_chain(driver.pool, owner.disk))) == 3
+        assert (
+            len(chains.links_to_shorten(driver.pool, chains.read_chain(driver.pool, owner.disk)))
+            == 3
+        )
         await driver.prepare(owner.disk, guest)
-        assert not chains.to_shorten(driver.pool, chains.read_chain(driver.pool, owner.disk))
+        assert not chains.links_to_shorten(driver.pool, chains.read_chain(driver.pool, owner.disk))
         await owner.write(4, 1, 8)
     owner.check()
 
@@ -78,7 +81,7 @@ async def test_a_chain_that_leaves_the_pool_is_not_read(driver, tmp_path):
     secret = tmp_path / "secret"
     secret.write_bytes(CONTENT)
     qemu_img(
-        "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", secret, driver.pool.place(owner.disk)
+        "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", secret, driver.pool.path_of(owner.disk)
     )
     with pytest.raises(VmInvalidError, match="secret"):
         await driver.copy_from(new_name("0b", "root"), Volume("local", owner.disk))

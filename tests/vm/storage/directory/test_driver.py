@@ -21,6 +21,6 @@ async def test_a_copy_shares_the_image(pools, driver, tmp_path):
     image = await imported(pools, qcow2_disk(tmp_path / "a.qcow2"))
     original, copy = new_name("0a", "root"), new_name("0b", "root")
     await driver.create_from_image(original, image)
-    write(driver.pool.place(original), 4 * MIB, 65536, 1)
+    write(driver.pool.path_of(original), 4 * MIB, 65536, 1)
     await driver.copy_from(copy, Volume("local", original), image)
     assert await driver.used_bytes([copy]) < MIB

@@ -141,5 +141,5 @@ async def test_a_live_commit_may_be_interrupted_around_its_record(
         await owner.write(40, 2, 3)
         await driver.merge_unneeded(VM, owner)
     owner.check()
-    files = {f"machines/{VM}/{path.name}" for path in driver.pool.machines.glob("*/*")}
+    files = {f"machines/{VM}/{path.name}" for path in driver.pool.vms.glob("*/*")}
     assert files == owner.needed()

@@ -16,7 +16,7 @@ from novacron.dwcp.errors import (
     LinkLostError,
     ObjectRefusedError,
 )
-from novacron.dwcp.hde.report import NOTHING, CodingReport
+from novacron.dwcp.hde.report import EMPTY_REPORT, CodingReport
 from novacron.dwcp.link import Progress
 from novacron.errors import DwcpError
 from novacron.rates import Bucket
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 Key: TypeAlias = tuple[int, int]
 """The object number and generation."""
 
-SMALL_CREDIT: Final = 64
+SMALL_CREDIT_BYTES: Final = 64
 """Window credit consumed by a frame without payload."""
 
 
@@ -72,7 +72,7 @@ class V1Transmission:
         )
 
     def coding(self) -> CodingReport:
-        return NOTHING
+        return EMPTY_REPORT
 
     def pause(self, paused: bool) -> None:
         self.paused = paused
@@ -124,7 +124,7 @@ class V1Transmission:
         """Return whether this transmission has data to send now."""
         return False
 
-    def refused(self, number: int, os_errno: int) -> None:
+    def on_refused(self, number: int, os_errno: int) -> None:
         """Fail the transmission with the error by which the peer refused it."""
         why = os.strerror(os_errno) if os_errno else REFUSALS.get(ErrorNumber(number).name, "")
         self.finish(
@@ -136,7 +136,7 @@ class V1Transmission:
         )
 
     @contextmanager
-    def used(self) -> Iterator[None]:
+    def in_use(self) -> Iterator[None]:
         """Block :meth:`aclose` while the descriptor or buffer is in use."""
         self._users += 1
         try:

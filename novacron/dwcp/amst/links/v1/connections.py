@@ -10,7 +10,7 @@ import trio
 
 from novacron.dwcp.amst.links.metrics import CONNECTIONS_REFUSED
 from novacron.dwcp.amst.links.negotiation import Agreement
-from novacron.dwcp.amst.links.supervisor import IDLE_AFTER
+from novacron.dwcp.amst.links.supervisor import IDLE_TIMEOUT_SECONDS
 from novacron.dwcp.amst.links.v1.link import V1Link
 from novacron.dwcp.amst.links.v1.outbound import NodeLimit
 from novacron.dwcp.amst.links.wire import LINK_ID_BYTES
@@ -20,7 +20,7 @@ from novacron.errors import DwcpError, NovaCronError
 from novacron.network.tcp_tls import TlsDialer, TlsIncoming, TlsStream
 from novacron.security import PeerIdentity
 
-CONNECT_TIMEOUT: Final = 15.0
+CONNECT_TIMEOUT_SECONDS: Final = 15.0
 PREAMBLE: Final = b"novacron-dwcp-v1"
 """Sent inside TLS before the link id; the peer's certificate authenticates it."""
 
@@ -45,7 +45,7 @@ class V1Connections:
         self._nursery = nursery
         self._awaited: dict[bytes, V1Supervisor] = {}
 
-    async def supervisor(
+    async def create_supervisor(
         self,
         peer: str,
         agreement: Agreement,
@@ -62,7 +62,7 @@ class V1Connections:
         supervisor = V1Supervisor(peer, agreement, initiator, self._nursery, self.node_limit)
         if initiator:
             stream = await self._dial(host, port, agreement.link_id)
-            await self._check(stream, peer)
+            await self._verify_peer(stream, peer)
             supervisor.open(stream)
         else:
             self._awaited[agreement.link_id] = supervisor
@@ -74,9 +74,9 @@ class V1Connections:
         stream: TlsStream | None = None
         why = "greeting_timeout"
         try:
-            with trio.move_on_after(CONNECT_TIMEOUT):
+            with trio.move_on_after(CONNECT_TIMEOUT_SECONDS):
                 stream = await incoming.handshake()
-                why = await self._join(stream)
+                why = await self._attach_to_link(stream)
         except NovaCronError:
             why = "tls"
         finally:
@@ -89,29 +89,29 @@ class V1Connections:
         if why:
             CONNECTIONS_REFUSED.inc(why)
 
-    async def _join(self, stream: TlsStream) -> str:
+    async def _attach_to_link(self, stream: TlsStream) -> str:
         size = len(PREAMBLE) + LINK_ID_BYTES
-        said = b""
-        while len(said) < size:
+        preamble = b""
+        while len(preamble) < size:
             data = await stream.receive_some()
             if not data:
                 return "lost"
-            said += data
-        if not said.startswith(PREAMBLE):
+            preamble += data
+        if not preamble.startswith(PREAMBLE):
             return "not_a_greeting"
-        self._awaited = {id: s for id, s in self._awaited.items() if not s.over}
-        supervisor = self._awaited.get(said[len(PREAMBLE) : size])
+        self._awaited = {id: s for id, s in self._awaited.items() if not s.has_ended}
+        supervisor = self._awaited.get(preamble[len(PREAMBLE) : size])
         if supervisor is None:
             return "unknown_link"
         try:
-            await self._check(stream, supervisor.peer)
+            await self._verify_peer(stream, supervisor.peer)
         except NovaCronError:
             return "bad_proof"
         self._awaited.pop(supervisor.agreement.link_id, None)
         await stream.send_all(WELCOME)
-        if supervisor.over:  # ended during the check, so it would never close the stream
+        if supervisor.has_ended:  # ended during the check, so it would never close the stream
             return "unknown_link"
-        supervisor.open(stream, said[size:])
+        supervisor.open(stream, preamble[size:])
         return ""
 
     async def _dial(self, host: str, port: int, link_id: bytes) -> TlsStream:
@@ -119,7 +119,7 @@ class V1Connections:
         stream: TlsStream | None = None
         welcome = b""
         try:
-            with trio.move_on_after(CONNECT_TIMEOUT) as scope:
+            with trio.move_on_after(CONNECT_TIMEOUT_SECONDS) as scope:
                 stream = await dialer.dial(host, port)
                 await stream.send_all(PREAMBLE + link_id)
                 welcome = await stream.receive_some()
@@ -128,12 +128,12 @@ class V1Connections:
                 with trio.CancelScope(shield=True):
                     await stream.aclose()
         if stream is None or welcome != WELCOME:
-            late = f"no connection within {CONNECT_TIMEOUT:g} s"
+            late = f"no connection within {CONNECT_TIMEOUT_SECONDS:g} s"
             why = late if scope.cancelled_caught else "the peer does not know the link id"
             raise LinkLostError("the link was lost", why=why)
         return stream
 
-    async def _check(self, stream: TlsStream, peer: str) -> None:
+    async def _verify_peer(self, stream: TlsStream, peer: str) -> None:
         found = await trio.to_thread.run_sync(
             self._certificates.identify, stream.peer_certificate, stream.peer_chain
         )
@@ -159,18 +159,18 @@ class V1Supervisor:
         self._node_limit = node_limit
         self.peer = peer
         self.agreement = agreement
-        self.heard_close = False
+        self.closed_by_peer = False
         self._initiator = initiator
         self._nursery = nursery
         self.link: V1Link | None = None
         self._settled = trio.Event()
         """The link has its connection, or will never have one."""
-        self._over = trio.Event()
+        self._ended = trio.Event()
         self._reason: DwcpError | None = None
 
     @property
-    def over(self) -> bool:
-        return self._over.is_set()
+    def has_ended(self) -> bool:
+        return self._ended.is_set()
 
     def open(self, stream: TlsStream, received: bytes = b"") -> None:
         """Create the link over *stream*, which it then owns."""
@@ -198,22 +198,22 @@ class V1Supervisor:
     def end(self, reason: DwcpError) -> None:
         if self._reason is None:
             self._reason = reason
-            self._over.set()
+            self._ended.set()
             self._settled.set()
 
     async def run(self) -> DwcpError:
-        with trio.move_on_after(CONNECT_TIMEOUT):
+        with trio.move_on_after(CONNECT_TIMEOUT_SECONDS):
             await self._settled.wait()
         if self.link is None:
             self.end(LinkLostError("the link was lost", why="the peer never connected"))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch)
-            await self._over.wait()
+            nursery.start_soon(self._watch_link)
+            await self._ended.wait()
             nursery.cancel_scope.cancel()
         assert self._reason is not None
         return self._reason
 
-    async def _watch(self) -> None:
+    async def _watch_link(self) -> None:
         link = self.link
         if link is None:
             return
@@ -225,7 +225,7 @@ class V1Supervisor:
             now = trio.current_time()
             if link.busy:
                 idle_since = now
-            elif self._initiator and now - idle_since >= IDLE_AFTER:
+            elif self._initiator and now - idle_since >= IDLE_TIMEOUT_SECONDS:
                 self.end(LinkLostError("the link was closed", why="idle timeout"))
 
     async def aclose(self) -> None:

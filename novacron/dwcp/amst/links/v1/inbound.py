@@ -17,7 +17,7 @@ from novacron.dwcp.errors import LinkLostError
 
 Receiving: TypeAlias = ReceivingObject | ReceivingPipe
 
-_MAX_WAITING: Final = 65536
+_MAX_QUEUED: Final = 65536
 """Reading pauses when this many frames await storing or ACKs await sending."""
 
 
@@ -32,10 +32,10 @@ class Inbound:
         window_bytes: int,
         received: bytes,
     ) -> None:
-        self.moving: dict[Key, Receiving] = {}
+        self.active: dict[Key, Receiving] = {}
         self.in_frame = False
         """A frame is partly received."""
-        self.heard_at = trio.current_time()
+        self.last_received_at = trio.current_time()
         self.received_bytes = 0
         self.duplicate_bytes = 0
         self.wire_bytes = 0
@@ -51,8 +51,8 @@ class Inbound:
         """Bytes received but not yet written."""
 
     def drop(self, moving: V1Transmission) -> None:
-        if self.moving.get(moving.key) is moving:
-            del self.moving[moving.key]
+        if self.active.get(moving.key) is moving:
+            del self.active[moving.key]
 
     # Frames --------------------------------------------------------------------------------
 
@@ -64,38 +64,38 @@ class Inbound:
           FrameError, ChecksumError: the peer violated the protocol.
         """
         while True:
-            header = await self._take(wire.HEADER_BYTES)
+            header = await self._read_exactly(wire.HEADER_BYTES)
             frame = wire.read_header(header, SEED, self._max_chunk_bytes)
             if (frame.stream, frame.epoch, frame.sequence) != (0, 0, self._sequence):
                 raise FrameError("protocol violation by the peer", why="frame out of order")
             self._sequence += 1
-            await self._wait_room(frame)
-            payload = await self._take(frame.wire_size)
+            await self._wait_for_space(frame)
+            payload = await self._read_exactly(frame.wire_size)
             self.wire_bytes += len(header) + len(payload)
             self._dispatch(frame, payload)
 
-    async def _wait_room(self, frame: Frame) -> None:
+    async def _wait_for_space(self, frame: Frame) -> None:
         """Wait for buffer space for *frame*; never blocks if the peer respects the window."""
         size = frame.raw_size if frame.type == FrameType.DATA else 0
         while (
             (size and self._held_bytes and self._held_bytes + size > self._window_bytes)
-            or len(self._arrived) >= _MAX_WAITING
-            or len(self._outbound.acks) >= _MAX_WAITING
+            or len(self._arrived) >= _MAX_QUEUED
+            or len(self._outbound.acks) >= _MAX_QUEUED
         ):
             await self._outbound.acks_taken.park()
 
-    async def _take(self, size: int) -> bytearray:
+    async def _read_exactly(self, size: int) -> bytearray:
         taken = bytearray(size)
         filled = min(size, len(self._input))
         taken[:filled] = self._input[:filled]
         del self._input[:filled]
-        self.heard_at = trio.current_time()
+        self.last_received_at = trio.current_time()
         self.in_frame = filled > 0 or size != wire.HEADER_BYTES
         while filled < size:
             data = await self._stream.receive_some()
             if not data:
                 raise LinkLostError("the link was lost", why="the peer closed the connection")
-            self.heard_at = trio.current_time()
+            self.last_received_at = trio.current_time()
             self.in_frame = True
             count = min(len(data), size - filled)
             taken[filled : filled + count] = data[:count]
@@ -107,14 +107,14 @@ class Inbound:
     def _dispatch(self, frame: Frame, payload: bytearray) -> None:
         match frame.type:
             case FrameType.DATA:
-                self._take_chunk(frame, payload)
+                self._handle_chunk(frame, payload)
             case FrameType.ZERO:
-                self._take_zeros(frame, payload)
+                self._handle_zeros(frame, payload)
             case FrameType.SEGMENT | FrameType.END:
-                self._take_segment(frame, payload)
+                self._handle_segment(frame, payload)
             case FrameType.ACK:
                 for ack in wire.read_acks(payload):
-                    self._outbound.take_ack(ack)
+                    self._outbound.handle_ack(ack)
             case FrameType.BYE:
                 raise LinkLostError("the link ended", why="the peer closed the link")
             case _:
@@ -124,68 +124,68 @@ class Inbound:
 
     # Content -------------------------------------------------------------------------------
 
-    def _expecting(self, frame: Frame) -> Receiving | None:
+    def _find_receiver(self, frame: Frame) -> Receiving | None:
         """Return the transmission that *frame* belongs to, or refuse the frame and return None."""
-        moving = self.moving.get((frame.object, frame.generation))
+        moving = self.active.get((frame.object, frame.generation))
         if moving is None:
-            self._refuse(frame, ErrorNumber.NOT_FOUND)
+            self._send_refusal(frame, ErrorNumber.NOT_FOUND)
         elif moving.error is not None:
-            self._refuse(frame, ErrorNumber.SYSTEM)
+            self._send_refusal(frame, ErrorNumber.SYSTEM)
             return None
         return moving
 
-    def _take_chunk(self, frame: Frame, payload: bytearray) -> None:
-        moving = self._expecting(frame)
+    def _handle_chunk(self, frame: Frame, payload: bytearray) -> None:
+        moving = self._find_receiver(frame)
         if moving is None:
             return
         if not isinstance(moving, ReceivingObject) or not moving.expects(
             frame.offset, frame.raw_size
         ):
-            self._misfit(moving, frame)
-        elif moving.begin(frame.offset):
+            self._reject_mismatch(moving, frame)
+        elif moving.claim_chunk(frame.offset):
             self._held_bytes += frame.raw_size
             self._arrived.append((moving, frame, payload))
             self._delivered.unpark_all()
         else:
             self.duplicate_bytes += frame.raw_size
-            self._answer(AckKind.CHUNK, frame, frame.raw_size)
+            self._send_ack(AckKind.CHUNK, frame, frame.raw_size)
 
-    def _take_zeros(self, frame: Frame, payload: bytearray) -> None:
+    def _handle_zeros(self, frame: Frame, payload: bytearray) -> None:
         size = wire.read_zero_run(frame, payload)
-        moving = self._expecting(frame)
+        moving = self._find_receiver(frame)
         if moving is None:
             return
         if not isinstance(moving, ReceivingObject) or not moving.expects_zeros(frame.offset, size):
-            self._misfit(moving, frame)
+            self._reject_mismatch(moving, frame)
             return
         self._arrived.append((moving, frame, payload))
         self._delivered.unpark_all()
 
-    def _take_segment(self, frame: Frame, payload: bytearray) -> None:
+    def _handle_segment(self, frame: Frame, payload: bytearray) -> None:
         content = bytes(wire.check_content(payload)) if frame.type == FrameType.SEGMENT else b""
-        moving = self._expecting(frame)
+        moving = self._find_receiver(frame)
         if moving is None:
             return
         if not isinstance(moving, ReceivingPipe):
-            self._misfit(moving, frame)
+            self._reject_mismatch(moving, frame)
             return
-        moving.arrive(frame.offset, content)
-        self._answer(AckKind.SEGMENT, frame, len(content))
+        moving.on_segment(frame.offset, content)
+        self._send_ack(AckKind.SEGMENT, frame, len(content))
 
-    def _misfit(self, moving: V1Transmission, frame: Frame) -> None:
+    def _reject_mismatch(self, moving: V1Transmission, frame: Frame) -> None:
         why = "the offset or size does not match the object"
         moving.finish(FrameError("the peer sent an invalid frame", why=why))
-        self._refuse(frame, ErrorNumber.PROTOCOL)
+        self._send_refusal(frame, ErrorNumber.PROTOCOL)
 
-    def _refuse(self, frame: Frame, number: ErrorNumber, os_errno: int = 0) -> None:
+    def _send_refusal(self, frame: Frame, number: ErrorNumber, os_errno: int = 0) -> None:
         self._outbound.refuse((frame.object, frame.generation), number, os_errno)
 
-    def _answer(self, kind: AckKind, frame: Frame, size: int) -> None:
-        self._outbound.answer(Ack(kind, frame.object, frame.generation, frame.offset, size))
+    def _send_ack(self, kind: AckKind, frame: Frame, size: int) -> None:
+        self._outbound.queue_ack(Ack(kind, frame.object, frame.generation, frame.offset, size))
 
     # Storing -------------------------------------------------------------------------------
 
-    async def store(self) -> None:
+    async def store_loop(self) -> None:
         """Write received chunks until cancelled; several tasks run this concurrently."""
         while True:
             if not self._arrived:
@@ -193,17 +193,17 @@ class Inbound:
                 continue
             moving, frame, payload = self._arrived.popleft()
             try:
-                await self._store_one(moving, frame, payload)
+                await self._store_frame(moving, frame, payload)
             finally:
                 if frame.type == FrameType.DATA:
                     self._held_bytes -= frame.raw_size
 
-    async def _store_one(self, moving: ReceivingObject, frame: Frame, payload: bytearray) -> None:
+    async def _store_frame(self, moving: ReceivingObject, frame: Frame, payload: bytearray) -> None:
         if moving.aborted:
-            self._refuse(frame, ErrorNumber.NOT_FOUND)
+            self._send_refusal(frame, ErrorNumber.NOT_FOUND)
             return
         if moving.error is not None:
-            self._refuse(frame, ErrorNumber.SYSTEM)
+            self._send_refusal(frame, ErrorNumber.SYSTEM)
             return
         if frame.type == FrameType.DATA:
             kind, size = AckKind.CHUNK, frame.raw_size
@@ -213,7 +213,7 @@ class Inbound:
             kind, size = AckKind.ZERO, wire.read_zero_run(frame, payload)
             failure = await moving.store_zeros(frame.offset, size)
         if failure:
-            self._refuse(frame, ErrorNumber.SYSTEM, failure)
+            self._send_refusal(frame, ErrorNumber.SYSTEM, failure)
             return
-        self._answer(kind, frame, size)
+        self._send_ack(kind, frame, size)
         moving.finish_if_done()

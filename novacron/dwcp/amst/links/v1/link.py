@@ -30,12 +30,12 @@ from novacron.errors import DwcpError, LocalProtocolError, NovaCronError
 
 T = TypeVar("T")
 
-PATIENCE: Final = 30.0
+STALL_TIMEOUT_SECONDS: Final = 30.0
 """How long the peer may stop reading or stall mid-frame."""
-_ACK_PATIENCE: Final = 4
+_ACK_TIMEOUT_FACTOR: Final = 4
 """Multiplier for the acknowledgement timeout, since the peer may be waiting for its disk."""
-_STORING: Final = 4
-_FAREWELL: Final = 1.0
+_STORE_TASKS: Final = 4
+_BYE_TIMEOUT_SECONDS: Final = 1.0
 
 
 class LinkMisuseError(DwcpError, LocalProtocolError):
@@ -70,29 +70,29 @@ class V1Link:
         receive_window: int,
         nursery: trio.Nursery,
         received: bytes = b"",
-        patience: float = PATIENCE,
+        stall_seconds: float = STALL_TIMEOUT_SECONDS,
         node_limit: NodeLimit | None = None,
     ) -> None:
         self.peer = peer
         self.link_id = link_id
         self.max_chunk_bytes = max_chunk_bytes
         self._stream = stream
-        self._patience = patience
-        self._threads = trio.CapacityLimiter(_STORING + 1)
+        self._stall_seconds = stall_seconds
+        self._threads = trio.CapacityLimiter(_STORE_TASKS + 1)
         self.outbound = Outbound(stream, max_chunk_bytes, send_window, node_limit or NodeLimit())
         self.inbound = Inbound(stream, self.outbound, max_chunk_bytes, receive_window, received)
         self._nursery = nursery
         self._scope = trio.CancelScope()
         self._reason: DwcpError | None = None
-        self._over = trio.Event()
-        self._gone = trio.Event()
+        self._ended = trio.Event()
+        self._stopped = trio.Event()
         self._bad_frames = 0
         nursery.start_soon(self._run)
 
     @property
     def busy(self) -> bool:
         """Whether an object or byte stream is open."""
-        return bool(self.outbound.moving or self.inbound.moving)
+        return bool(self.outbound.active or self.inbound.active)
 
     # Link interface ------------------------------------------------------------------------
 
@@ -107,10 +107,10 @@ class V1Link:
         limit_bps: int = 0,
         have: Have | None = None,
     ) -> SendingObject:
-        key = self._check((number, generation), self.outbound.moving, chunk_bytes)
-        moving = SendingObject(self, key, source, chunk_bytes, have, priority, limit_bps)
-        self.outbound.add(moving)
-        return moving
+        key = self._validate_new_object((number, generation), self.outbound.active, chunk_bytes)
+        transmission = SendingObject(self, key, source, chunk_bytes, have, priority, limit_bps)
+        self.outbound.add(transmission)
+        return transmission
 
     def receive_object(
         self,
@@ -121,39 +121,39 @@ class V1Link:
         chunk_bytes: int,
         have: Have | None = None,
     ) -> ReceivingObject:
-        key = self._check((number, generation), self.inbound.moving, chunk_bytes)
-        moving = ReceivingObject(self, key, target, chunk_bytes, have)
-        self.inbound.moving[key] = moving
-        return moving
+        key = self._validate_new_object((number, generation), self.inbound.active, chunk_bytes)
+        transmission = ReceivingObject(self, key, target, chunk_bytes, have)
+        self.inbound.active[key] = transmission
+        return transmission
 
     def send_pipe(
         self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
     ) -> SendingPipe:
-        self._check((number, 0), self.outbound.moving, None)
+        self._validate_new_object((number, 0), self.outbound.active, None)
         if not 0 < chunk_bytes <= self.max_chunk_bytes or window_bytes <= 0:
             raise LinkMisuseError("cannot send a byte stream", why="invalid chunk or window size")
-        moving = SendingPipe(self, number, fd, chunk_bytes, priority, window_bytes)
-        self.outbound.add(moving)
-        self._nursery.start_soon(moving.run)
-        return moving
+        transmission = SendingPipe(self, number, fd, chunk_bytes, priority, window_bytes)
+        self.outbound.add(transmission)
+        self._nursery.start_soon(transmission.run)
+        return transmission
 
     def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> ReceivingPipe:
-        self._check((number, 0), self.inbound.moving, None)
+        self._validate_new_object((number, 0), self.inbound.active, None)
         if window_bytes <= 0:
             raise LinkMisuseError(
                 "cannot receive a byte stream", why="the window size must be positive"
             )
-        moving = ReceivingPipe(self, number, fd, window_bytes)
-        self.inbound.moving[moving.key] = moving
-        self._nursery.start_soon(moving.run)
-        return moving
+        transmission = ReceivingPipe(self, number, fd, window_bytes)
+        self.inbound.active[transmission.key] = transmission
+        self._nursery.start_soon(transmission.run)
+        return transmission
 
     def limit(self, bytes_per_second: int) -> None:
         self.outbound.limit(bytes_per_second)
 
     def statistics(self) -> LinkStatistics:
         out, idle = self.outbound, self.outbound.idle_seconds
-        streams = 0 if self._over.is_set() else 1
+        streams = 0 if self._ended.is_set() else 1
         counters = LinkCounters(
             sent_bytes=out.sent_bytes,
             received_bytes=self.inbound.received_bytes,
@@ -183,35 +183,35 @@ class V1Link:
         """Abort the link with *reason*; the caller must still close it."""
         if self._reason is None:
             self._reason = reason
-            self._over.set()
+            self._ended.set()
             self._scope.cancel()
-            for moving in self._all():
-                moving.finish(self._lost())
+            for transmission in self._transmissions():
+                transmission.finish(self._lost_error())
 
     async def wait_ended(self) -> DwcpError:
-        await self._over.wait()
+        await self._ended.wait()
         assert self._reason is not None
         return self._reason
 
     async def aclose(self) -> None:
         self.end(LinkLostError("the link was closed locally"))
         with trio.CancelScope(shield=True):
-            await self._gone.wait()
-            for moving in self._all():
-                await moving.aclose()
+            await self._stopped.wait()
+            for transmission in self._transmissions():
+                await transmission.aclose()
         await trio.lowlevel.cancel_shielded_checkpoint()
 
-    async def in_thread(self, function: Callable[..., T], *arguments: object) -> T:
+    async def run_in_thread(self, function: Callable[..., T], *arguments: object) -> T:
         """Run blocking object I/O in a worker thread."""
         return await trio.to_thread.run_sync(function, *arguments, limiter=self._threads)
 
-    def drop(self, moving: V1Transmission) -> None:
+    def drop(self, transmission: V1Transmission) -> None:
         """Forget an object or byte stream that was aborted."""
-        self.outbound.drop(moving)
-        self.inbound.drop(moving)
+        self.outbound.drop(transmission)
+        self.inbound.drop(transmission)
 
-    def _all(self) -> list[V1Transmission]:
-        return [*self.outbound.moving.values(), *self.inbound.moving.values()]
+    def _transmissions(self) -> list[V1Transmission]:
+        return [*self.outbound.active.values(), *self.inbound.active.values()]
 
     # Running -------------------------------------------------------------------------------
 
@@ -221,20 +221,20 @@ class V1Link:
                 async with trio.open_nursery() as nursery:
                     for task in (
                         self.inbound.receive,
-                        self.outbound.write,
-                        self.outbound.load,
-                        self._watch,
+                        self.outbound.send_loop,
+                        self.outbound.prefetch_loop,
+                        self._detect_stalls,
                     ):
-                        nursery.start_soon(self._guard, task)
-                    for _ in range(_STORING):
-                        nursery.start_soon(self._guard, self.inbound.store)
+                        nursery.start_soon(self._run_or_end_link, task)
+                    for _ in range(_STORE_TASKS):
+                        nursery.start_soon(self._run_or_end_link, self.inbound.store_loop)
         finally:
             self.end(LinkLostError("the link ended", why="aborted locally"))
             with trio.CancelScope(shield=True):
-                await self._farewell()
-            self._gone.set()
+                await self._send_bye_and_close()
+            self._stopped.set()
 
-    async def _guard(self, task: Callable[[], Awaitable[None]]) -> None:
+    async def _run_or_end_link(self, task: Callable[[], Awaitable[None]]) -> None:
         try:
             await task()
         except DwcpError as exc:
@@ -244,17 +244,17 @@ class V1Link:
             why = f"{exc.what}: {exc.why}" if exc.why else exc.what
             self.end(LinkLostError(f"the link to {self.peer} was lost", why=why))
 
-    async def _farewell(self) -> None:
-        with trio.move_on_after(_FAREWELL):
+    async def _send_bye_and_close(self) -> None:
+        with trio.move_on_after(_BYE_TIMEOUT_SECONDS):
             # BYE cannot follow a partly sent frame.
             if self.outbound.sending_since is None:
                 with contextlib.suppress(NovaCronError):
                     await self.outbound.send(Frame(FrameType.BYE), b"")
         await self._stream.aclose()
 
-    def _check(self, key: Key, taken: Container[Key], chunk_bytes: int | None) -> Key:
+    def _validate_new_object(self, key: Key, taken: Container[Key], chunk_bytes: int | None) -> Key:
         if self._reason is not None:
-            raise self._lost()
+            raise self._lost_error()
         if not key[0] or key in taken:
             raise LinkMisuseError(
                 "cannot start the transmission", why=f"object number {key[0]} is reserved or in use"
@@ -267,24 +267,24 @@ class V1Link:
             )
         return key
 
-    def _lost(self) -> LinkLostError:
+    def _lost_error(self) -> LinkLostError:
         return LinkLostError("the link ended", why=str(self._reason))
 
-    async def _watch(self) -> None:
+    async def _detect_stalls(self) -> None:
         while True:
-            await trio.sleep(self._patience / 4)
+            await trio.sleep(self._stall_seconds / 4)
             now, since = trio.current_time(), self.outbound.sending_since
-            if since is not None and now - since > self._patience:
-                raise self._stalled("read no data")
-            if self.inbound.in_frame and now - self.inbound.heard_at > self._patience:
-                raise self._stalled("stalled mid-frame")
+            if since is not None and now - since > self._stall_seconds:
+                raise self._stalled_error("read no data")
+            if self.inbound.in_frame and now - self.inbound.last_received_at > self._stall_seconds:
+                raise self._stalled_error("stalled mid-frame")
             if (
-                self.outbound.waiting
-                and now - self.outbound.progress_at > self._patience * _ACK_PATIENCE
+                self.outbound.has_unacked
+                and now - self.outbound.progress_at > self._stall_seconds * _ACK_TIMEOUT_FACTOR
             ):
-                raise self._stalled("sent no acknowledgement")
+                raise self._stalled_error("sent no acknowledgement")
 
-    def _stalled(self, what: str) -> LinkLostError:
+    def _stalled_error(self, what: str) -> LinkLostError:
         return LinkLostError(
             f"the link to {self.peer} was lost", why=f"the peer {what} for too long"
         )

@@ -12,7 +12,7 @@ from novacron.dwcp import runs
 from novacron.dwcp.amst.links.v1.base import Key, V1Transmission
 from novacron.dwcp.amst.links.wire import CHECKSUM_BYTES, HEADER_BYTES, check_content
 from novacron.dwcp.chunks import read_exactly
-from novacron.dwcp.errors import SOURCE_SHRANK, unreadable, unwritable
+from novacron.dwcp.errors import SOURCE_TRUNCATED, source_read_error, target_write_error
 from novacron.dwcp.link import Have, Source, Target, chunk_count
 from novacron.dwcp.tree import zero_leaf
 from novacron.record import Record
@@ -24,7 +24,7 @@ BLOCK_BYTES: Final = 4096
 """The granularity of holes in sparse files."""
 _ZERO_BLOCK: Final = bytes(BLOCK_BYTES)
 _ZEROS: Final = bytes(1 << 20)
-_ZERO_SLICE: Final = 64 << 20
+_ZERO_SLICE_BYTES: Final = 64 << 20
 """Zeros written per thread call, bounded because a thread cannot be cancelled."""
 
 
@@ -57,9 +57,9 @@ class V1Object(V1Transmission):
         self._bits = bytearray(runs.bitmap_bytes(chunks))
         self._leaves = array("I", bytes(4)) * chunks
         if have is not None:
-            for first, count in runs.runs_of(have.bits, chunks):
+            for first, count in runs.iter_runs(have.bits, chunks):
                 self._leaves[first : first + count] = have.leaves[first : first + count]
-                self._note(first, count)
+                self._mark_done(first, count)
         self.finish_if_done()
 
     def bitmap(self) -> bytes:
@@ -75,18 +75,18 @@ class V1Object(V1Transmission):
     def chunk_size(self, index: int) -> int:
         return min(self.chunk_bytes, self.size - index * self.chunk_bytes)
 
-    def span(self, first: int, count: int) -> int:
+    def run_bytes(self, first: int, count: int) -> int:
         """Return the size in bytes of *count* chunks starting at *first*."""
         return min(count * self.chunk_bytes, self.size - first * self.chunk_bytes)
 
-    def _note(self, first: int, count: int) -> int:
+    def _mark_done(self, first: int, count: int) -> int:
         """Mark a run of chunks as done; return the number of newly done bytes."""
-        new = sum(self.span(*run) for run in runs.missing_runs(self._bits, first, count))
+        new = sum(self.run_bytes(*run) for run in runs.missing_runs(self._bits, first, count))
         self._done_chunks += runs.set_run(self._bits, first, count)
         self._done_bytes += new
         return new
 
-    def _note_zero_leaves(self, first: int, count: int) -> None:
+    def _set_zero_leaves(self, first: int, count: int) -> None:
         """Record the checksums of a run of all-zero chunks."""
         last = first + count - 1
         self._leaves[first:last] = array("I", [zero_leaf(self.chunk_bytes)]) * (count - 1)
@@ -129,29 +129,29 @@ class SendingObject(V1Object):
     async def next_piece(self) -> Piece | None:
         """Read the next chunk or zero run; on a read error, fail the object and return None."""
         first, count = self._run
-        with self.used():
+        with self.in_use():
             try:
-                piece = await self._link.in_thread(self._read, first, count)
+                piece = await self._link.run_in_thread(self._read_piece, first, count)
             except EOFError:
-                self.finish(unreadable(SOURCE_SHRANK))
+                self.finish(source_read_error(SOURCE_TRUNCATED))
                 return None
             except OSError as exc:
-                self.finish(unreadable(exc.strerror or str(exc)))
+                self.finish(source_read_error(exc.strerror or str(exc)))
                 return None
         if piece.zeros:
-            self._note_zero_leaves(first, piece.chunks)
+            self._set_zero_leaves(first, piece.chunks)
         else:
             self._leaves[first] = int.from_bytes(piece.frame[-CHECKSUM_BYTES:], "big")
         self._advance(piece.chunks)
         return piece
 
-    def _read(self, first: int, count: int) -> Piece:
+    def _read_piece(self, first: int, count: int) -> Piece:
         offset, size = first * self.chunk_bytes, self.chunk_size(first)
         descriptor = self._source.fd
         if self._sparse and descriptor is not None:
-            zeros = self._hole(descriptor, offset, size, count)
+            zeros = self._count_hole_chunks(descriptor, offset, size, count)
             if zeros:
-                return Piece(first, zeros, self.span(first, zeros), True, bytearray())
+                return Piece(first, zeros, self.run_bytes(first, zeros), True, bytearray())
         frame = bytearray(HEADER_BYTES + size + CHECKSUM_BYTES)
         with memoryview(frame)[HEADER_BYTES : HEADER_BYTES + size] as content:
             if descriptor is not None:
@@ -162,7 +162,7 @@ class SendingObject(V1Object):
             frame[HEADER_BYTES + size :] = crc32(content).to_bytes(CHECKSUM_BYTES, "big")
         return Piece(first, 1, size, False, frame)
 
-    def _hole(self, descriptor: int, offset: int, size: int, count: int) -> int:
+    def _count_hole_chunks(self, descriptor: int, offset: int, size: int, count: int) -> int:
         """Return how many whole chunks at *offset* lie in a hole, at most *count*."""
         try:
             data = os.lseek(descriptor, offset, os.SEEK_DATA)
@@ -182,8 +182,8 @@ class SendingObject(V1Object):
             return count
         return min(count, (data - offset) // self.chunk_bytes)
 
-    def acknowledged(self, piece: Piece) -> None:
-        new = self._note(piece.first, piece.chunks)
+    def on_acked(self, piece: Piece) -> None:
+        new = self._mark_done(piece.first, piece.chunks)
         if piece.zeros:
             self._zero_bytes += new
         else:
@@ -212,7 +212,7 @@ class ReceivingObject(V1Object):
             and (size % self.chunk_bytes == 0 or offset + size == self.size)
         )
 
-    def begin(self, offset: int) -> bool:
+    def claim_chunk(self, offset: int) -> bool:
         """Reserve the chunk at *offset* for writing; return False if it is a duplicate."""
         index = offset // self.chunk_bytes
         if runs.is_set(self._bits, index) or index in self._arriving:
@@ -228,15 +228,15 @@ class ReceivingObject(V1Object):
         """
         index = offset // self.chunk_bytes
         try:
-            with self.used():
-                await self._link.in_thread(self._write, offset, payload)
+            with self.in_use():
+                await self._link.run_in_thread(self._write_chunk, offset, payload)
         except OSError as exc:
-            self.finish(unwritable(exc.strerror or str(exc), exc.errno))
+            self.finish(target_write_error(exc.strerror or str(exc), exc.errno))
             return exc.errno or errno.EIO
         finally:
             self._arriving.discard(index)
         self._leaves[index] = int.from_bytes(payload[-CHECKSUM_BYTES:], "big")
-        self._moved_bytes += self._note(index, 1)
+        self._moved_bytes += self._mark_done(index, 1)
         return 0
 
     async def store_zeros(self, offset: int, size: int) -> int:
@@ -244,36 +244,36 @@ class ReceivingObject(V1Object):
         begin, end = offset, offset + size
         try:
             while not self._target.sparse and begin < end and not self.aborted:
-                part = min(_ZERO_SLICE, end - begin)
-                with self.used():
-                    await self._link.in_thread(self._write_zeros, begin, part)
+                part = min(_ZERO_SLICE_BYTES, end - begin)
+                with self.in_use():
+                    await self._link.run_in_thread(self._write_zeros, begin, part)
                 begin += part
         except OSError as exc:
-            self.finish(unwritable(exc.strerror or str(exc), exc.errno))
+            self.finish(target_write_error(exc.strerror or str(exc), exc.errno))
             return exc.errno or errno.EIO
         first = offset // self.chunk_bytes
         count = chunk_count(size, self.chunk_bytes)
         for missing in list(runs.missing_runs(self._bits, first, count)):
-            self._note_zero_leaves(*missing)
-        self._zero_bytes += self._note(first, count)
+            self._set_zero_leaves(*missing)
+        self._zero_bytes += self._mark_done(first, count)
         return 0
 
-    def _write(self, offset: int, payload: bytearray) -> None:
+    def _write_chunk(self, offset: int, payload: bytearray) -> None:
         with check_content(payload) as content:
             if not self._target.sparse:
-                self._put(content, offset)
+                self._write_at(content, offset)
                 return
-            for begin, end in _solid(content):
-                self._put(content[begin:end], offset + begin)
+            for begin, end in _nonzero_ranges(content):
+                self._write_at(content[begin:end], offset + begin)
 
     def _write_zeros(self, offset: int, size: int) -> None:
         view = memoryview(_ZEROS)
         while size:
             part = min(size, len(view))
-            self._put(view[:part], offset)
+            self._write_at(view[:part], offset)
             offset, size = offset + part, size - part
 
-    def _put(self, data: memoryview, offset: int) -> None:
+    def _write_at(self, data: memoryview, offset: int) -> None:
         descriptor: int | None = self._target.fd
         if descriptor is None:
             memory: Any = self._target.memory
@@ -287,7 +287,7 @@ class ReceivingObject(V1Object):
             data, offset = data[count:], offset + count
 
 
-def _solid(content: memoryview) -> list[tuple[int, int]]:
+def _nonzero_ranges(content: memoryview) -> list[tuple[int, int]]:
     """Return the (begin, end) ranges of *content* that are not all-zero blocks."""
     size = len(content)
     # Test first bytes first: for random content, only one block in 256 needs a full comparison.

@@ -10,7 +10,7 @@ from weakref import WeakSet
 import trio
 
 from novacron.dwcp.amst.links import wire
-from novacron.dwcp.amst.links.v1.base import SMALL_CREDIT, Key, V1Transmission
+from novacron.dwcp.amst.links.v1.base import SMALL_CREDIT_BYTES, Key, V1Transmission
 from novacron.dwcp.amst.links.v1.objects import Piece, SendingObject
 from novacron.dwcp.amst.links.v1.pipes import SendingPipe
 from novacron.dwcp.amst.links.wire import Ack, AckKind, ErrorNumber, Frame, FrameType
@@ -21,7 +21,7 @@ Sending: TypeAlias = SendingObject | SendingPipe
 
 SEED: Final = 0
 """The header checksum seed; constant because TLS already separates links."""
-_SHORTEST_WAIT: Final = 0.0005
+_MIN_WAIT_SECONDS: Final = 0.0005
 _SLICE_BYTES: Final = 256 * 1024
 """Bytes per TLS write. Larger writes make a slow link look stalled (here: below 8 KiB/s)."""
 
@@ -34,7 +34,7 @@ class ByteStream(Protocol):
     async def aclose(self) -> None: ...
 
 
-class _Flight(Record):
+class _InFlight(Record):
     """A frame that is sent but not yet acknowledged."""
 
     source: Sending
@@ -45,7 +45,7 @@ class _Flight(Record):
     piece: Piece | None
 
 
-class _Loaded(Record):
+class _Prefetched(Record):
     source: SendingObject
     piece: Piece
     credit: int
@@ -58,7 +58,7 @@ class NodeLimit:
         self.bucket = Bucket(limit_bps, 0.0)
         self.senders: WeakSet[Outbound] = WeakSet()
 
-    def change(self, limit_bps: int) -> None:
+    def set_rate(self, limit_bps: int) -> None:
         # Use a new bucket, so that debt from a lower limit does not carry over.
         self.bucket = Bucket(limit_bps, trio.current_time())
         for sender in self.senders:
@@ -73,7 +73,7 @@ class Outbound:
     ) -> None:
         self._node_limit = node_limit
         node_limit.senders.add(self)
-        self.moving: dict[Key, Sending] = {}
+        self.active: dict[Key, Sending] = {}
         self.in_flight_bytes = 0
         self.sending_since: float | None = None
         """When the pending stream write began."""
@@ -90,8 +90,8 @@ class Outbound:
         self._bucket = Bucket(0, trio.current_time())
         self._queue: list[Sending] = []
         """Ordered by priority, round-robin within one."""
-        self._flights: dict[tuple[Key, int], _Flight] = {}
-        self._loaded: _Loaded | None = None
+        self._in_flight: dict[tuple[Key, int], _InFlight] = {}
+        self._prefetched: _Prefetched | None = None
         self._reads: dict[Key, int] = {}
         """The latest READ offset of each byte stream; it supersedes earlier ones."""
         self._work = trio.lowlevel.ParkingLot()
@@ -99,16 +99,16 @@ class Outbound:
         self._objects_turn = False
 
     @property
-    def waiting(self) -> bool:
+    def has_unacked(self) -> bool:
         """Whether any frame is unacknowledged."""
-        return bool(self._flights)
+        return bool(self._in_flight)
 
     def kick(self) -> None:
         """Wake the sending tasks: there may be work."""
         self._work.unpark_all()
 
     def add(self, source: Sending) -> None:
-        self.moving[source.key] = source
+        self.active[source.key] = source
         self._queue.append(source)
         self.sort()
 
@@ -116,7 +116,7 @@ class Outbound:
         """Remove a transmission; its in-flight frames hold window space until acknowledged."""
         for mine in [mine for mine in self._queue if mine is source]:
             self._queue.remove(mine)
-            del self.moving[mine.key]
+            del self.active[mine.key]
         self.kick()
 
     def sort(self) -> None:
@@ -130,52 +130,52 @@ class Outbound:
 
     # Acknowledgements ----------------------------------------------------------------------
 
-    def answer(self, ack: Ack) -> None:
+    def queue_ack(self, ack: Ack) -> None:
         self.acks.append(ack)
         self.kick()
 
     def refuse(self, key: Key, number: ErrorNumber, os_errno: int = 0) -> None:
         """Queue a REFUSED acknowledgement for an incoming object."""
         offset = min(max(os_errno, 0), wire.MAX_ERRNO)
-        self.answer(Ack(AckKind.REFUSED, *key, offset, number))
+        self.queue_ack(Ack(AckKind.REFUSED, *key, offset, number))
 
-    def tell_read(self, key: Key, offset: int) -> None:
+    def queue_read_ack(self, key: Key, offset: int) -> None:
         self._reads[key] = offset
         self.kick()
 
-    def take_ack(self, ack: Ack) -> None:
+    def handle_ack(self, ack: Ack) -> None:
         """Process an acknowledgement from the peer; raise FrameError if it is invalid."""
         key = (ack.object, ack.generation)
-        source = self.moving.get(key)
+        source = self.active.get(key)
         if ack.kind == AckKind.READ:
             if isinstance(source, SendingPipe):
-                source.was_read(ack.offset)
+                source.on_read_ack(ack.offset)
         elif ack.kind == AckKind.REFUSED:
-            for place in [place for place in self._flights if place[0] == key]:
-                self.in_flight_bytes -= self._flights.pop(place).credit
+            for place in [place for place in self._in_flight if place[0] == key]:
+                self.in_flight_bytes -= self._in_flight.pop(place).credit
             if source is not None:
-                source.refused(ack.value, ack.offset)
+                source.on_refused(ack.value, ack.offset)
         else:
-            self._land(key, ack)
+            self._complete_in_flight(key, ack)
         self.progress_at = trio.current_time()
         self.kick()
 
-    def _land(self, key: Key, ack: Ack) -> None:
-        flight = self._flights.get((key, ack.offset))
+    def _complete_in_flight(self, key: Key, ack: Ack) -> None:
+        flight = self._in_flight.get((key, ack.offset))
         if flight is None or flight.size != ack.value:
             return
-        del self._flights[key, ack.offset]
+        del self._in_flight[key, ack.offset]
         self.in_flight_bytes -= flight.credit
         if ack.kind != AckKind.ZERO:
             self.sent_bytes += flight.size
         if isinstance(flight.source, SendingPipe):
-            flight.source.acknowledged(flight.size)
+            flight.source.on_acked(flight.size)
         elif flight.piece is not None:
-            flight.source.acknowledged(flight.piece)
+            flight.source.on_acked(flight.piece)
 
     # Scheduling ----------------------------------------------------------------------------
 
-    def _choose(self, pipes: bool) -> tuple[Sending | None, float, str]:
+    def _pick_next(self, pipes: bool) -> tuple[Sending | None, float, str]:
         """Return the next object or byte stream to send, or else how long to wait and why."""
         in_flight = self.in_flight_bytes
         if in_flight and in_flight + self._max_chunk_bytes > self._window_bytes:
@@ -194,7 +194,7 @@ class Outbound:
             shortest = min(shortest, wait)
         return None, shortest, "starved" if shortest == math.inf else "limited"
 
-    def _charge(self, source: Sending, size: int, credit: int) -> None:
+    def _charge_limits(self, source: Sending, size: int, credit: int) -> None:
         self.in_flight_bytes += credit
         for bucket in (self._node_limit.bucket, self._bucket, source.bucket):
             bucket.take(size, trio.current_time())
@@ -205,62 +205,62 @@ class Outbound:
         self._queue.append(source)
         self._queue.sort(key=lambda one: one.priority)
 
-    async def _idle(self, wait: float, why: str) -> None:
+    async def _wait_for_work(self, wait: float, why: str) -> None:
         begun = trio.current_time()
-        with trio.move_on_after(max(wait, _SHORTEST_WAIT)):
+        with trio.move_on_after(max(wait, _MIN_WAIT_SECONDS)):
             await self._work.park()
         if why:
             self.idle_seconds[why] += trio.current_time() - begun
 
     # Sending -------------------------------------------------------------------------------
 
-    async def load(self) -> None:
+    async def prefetch_loop(self) -> None:
         """Read one chunk ahead of the sender, until cancelled."""
         while True:
-            if self._loaded is not None:
-                await self._idle(math.inf, "")
+            if self._prefetched is not None:
+                await self._wait_for_work(math.inf, "")
                 continue
-            source, wait, why = self._choose(pipes=False)
+            source, wait, why = self._pick_next(pipes=False)
             if not isinstance(source, SendingObject):
-                await self._idle(wait, why)
+                await self._wait_for_work(wait, why)
                 continue
             self._rotate(source)
             size = source.next_size
-            self._charge(source, size, size)
+            self._charge_limits(source, size, size)
             piece = await source.next_piece()
             if piece is None or source.aborted:
-                self._charge(source, -size, -size)
+                self._charge_limits(source, -size, -size)
                 continue
             if piece.zeros:
-                self._charge(source, -size, SMALL_CREDIT - size)
-            credit = SMALL_CREDIT if piece.zeros else size
-            self._loaded = _Loaded(source, piece, credit)
+                self._charge_limits(source, -size, SMALL_CREDIT_BYTES - size)
+            credit = SMALL_CREDIT_BYTES if piece.zeros else size
+            self._prefetched = _Prefetched(source, piece, credit)
             self.kick()
 
-    async def write(self) -> None:
+    async def send_loop(self) -> None:
         """Send queued frames, acknowledgements first, until cancelled."""
         while True:
             if self.acks or self._reads:
-                await self.send(Frame(FrameType.ACK), wire.write_acks(self._batch()))
+                await self.send(Frame(FrameType.ACK), wire.write_acks(self._next_ack_batch()))
                 self.acks_taken.unpark_all()
                 continue
-            pipe, wait, _ = self._choose(pipes=True)
-            loaded = self._loaded
-            if isinstance(pipe, SendingPipe) and self._comes_first(pipe, loaded):
+            pipe, wait, _ = self._pick_next(pipes=True)
+            loaded = self._prefetched
+            if isinstance(pipe, SendingPipe) and self._pipe_goes_first(pipe, loaded):
                 self._objects_turn = True
                 await self._send_segment(pipe)
             elif loaded is not None:
                 self._objects_turn = False
                 await self._send_piece(loaded)
             else:
-                await self._idle(wait, "")
+                await self._wait_for_work(wait, "")
 
-    def _comes_first(self, pipe: SendingPipe, loaded: _Loaded | None) -> bool:
+    def _pipe_goes_first(self, pipe: SendingPipe, loaded: _Prefetched | None) -> bool:
         if loaded is None or pipe.priority < loaded.source.priority:
             return True
         return pipe.priority == loaded.source.priority and not self._objects_turn
 
-    def _batch(self) -> list[Ack]:
+    def _next_ack_batch(self) -> list[Ack]:
         batch: list[Ack] = []
         while self.acks and len(batch) < wire.MAX_ACKS:
             batch.append(self.acks.popleft())
@@ -271,34 +271,36 @@ class Outbound:
 
     async def _send_segment(self, pipe: SendingPipe) -> None:
         self._rotate(pipe)
-        offset, segment = pipe.take()
-        credit = len(segment) or SMALL_CREDIT
-        self._charge(pipe, len(segment), credit)
-        self._launch(offset, _Flight(pipe, credit, len(segment), None))
+        offset, segment = pipe.next_segment()
+        credit = len(segment) or SMALL_CREDIT_BYTES
+        self._charge_limits(pipe, len(segment), credit)
+        self._track_in_flight(offset, _InFlight(pipe, credit, len(segment), None))
         if segment:
-            frame = _frame(FrameType.SEGMENT, pipe.key, offset, len(segment))
+            frame = _build_frame(FrameType.SEGMENT, pipe.key, offset, len(segment))
             await self.send(frame, segment + wire.content_checksum(segment))
         else:
-            await self.send(_frame(FrameType.END, pipe.key, offset), b"")
+            await self.send(_build_frame(FrameType.END, pipe.key, offset), b"")
 
-    async def _send_piece(self, loaded: _Loaded) -> None:
+    async def _send_piece(self, loaded: _Prefetched) -> None:
         source, piece, credit = loaded
-        self._loaded = None
+        self._prefetched = None
         self.kick()
         if source.aborted:
             self.in_flight_bytes -= credit
             return
         offset = piece.first * source.chunk_bytes
-        self._launch(offset, _Flight(source, credit, piece.size, piece._replace(frame=bytearray())))
+        self._track_in_flight(
+            offset, _InFlight(source, credit, piece.size, piece._replace(frame=bytearray()))
+        )
         if piece.zeros:
-            frame = _frame(FrameType.ZERO, source.key, offset)
+            frame = _build_frame(FrameType.ZERO, source.key, offset)
             await self.send(frame, wire.write_zero_run(piece.size))
         else:
-            frame = _frame(FrameType.DATA, source.key, offset, piece.size)
+            frame = _build_frame(FrameType.DATA, source.key, offset, piece.size)
             await self._send_buffer(frame, piece.frame)
 
-    def _launch(self, offset: int, flight: _Flight) -> None:
-        self._flights[flight.source.key, offset] = flight
+    def _track_in_flight(self, offset: int, flight: _InFlight) -> None:
+        self._in_flight[flight.source.key, offset] = flight
 
     async def send(self, frame: Frame, payload: bytes) -> None:
         await self._send_buffer(frame, bytearray(wire.HEADER_BYTES) + payload)
@@ -316,5 +318,5 @@ class Outbound:
         self.wire_bytes += len(buffer)
 
 
-def _frame(kind: FrameType, key: Key, offset: int, raw_size: int = 0) -> Frame:
+def _build_frame(kind: FrameType, key: Key, offset: int, raw_size: int = 0) -> Frame:
     return Frame(kind, object=key[0], generation=key[1], offset=offset, raw_size=raw_size)

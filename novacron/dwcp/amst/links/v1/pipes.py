@@ -13,7 +13,7 @@ import trio
 
 from novacron.dwcp.amst.links.v1.base import V1Transmission
 from novacron.dwcp.amst.links.wire import ErrorNumber, FrameError
-from novacron.dwcp.errors import unreadable, unwritable
+from novacron.dwcp.errors import source_read_error, target_write_error
 from novacron.errors import DwcpError
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ class SendingPipe(V1Pipe):
             return False
         return bool(self._segment) or (self._ended and not self._end_taken)
 
-    def take(self) -> tuple[int, bytes]:
+    def next_segment(self) -> tuple[int, bytes]:
         """Return the next segment with its offset; an empty segment marks end of stream."""
         offset, segment = self._taken, self._segment
         if not segment:
@@ -93,7 +93,7 @@ class SendingPipe(V1Pipe):
         self.signal.unpark_all()
         return offset, segment
 
-    def acknowledged(self, size: int) -> None:
+    def on_acked(self, size: int) -> None:
         """Handle the acknowledgement of a segment, or of end of stream if *size* is 0."""
         if size:
             self._moved_bytes += size
@@ -101,7 +101,7 @@ class SendingPipe(V1Pipe):
             self._end_acknowledged = True
             self._finish_if_done()
 
-    def was_read(self, offset: int) -> None:
+    def on_read_ack(self, offset: int) -> None:
         """Advance the window after a READ ack; raise FrameError if *offset* was never sent."""
         if offset > self._taken:
             raise FrameError(
@@ -129,7 +129,7 @@ class SendingPipe(V1Pipe):
                 await trio.lowlevel.wait_readable(self._descriptor)
                 continue
             except OSError as exc:
-                self.finish(unreadable(exc.strerror or str(exc)))
+                self.finish(source_read_error(exc.strerror or str(exc)))
                 return
             self._ended = not self._segment
             self._link.outbound.kick()
@@ -142,10 +142,10 @@ class ReceivingPipe(V1Pipe):
         """Received data awaiting a write; one buffer, so tiny segments add no overhead."""
         self._arrived = 0
         self._written = 0
-        self._told = 0
+        self._acked_offset = 0
         self._end: int | None = None
 
-    def arrive(self, offset: int, segment: bytes) -> None:
+    def on_segment(self, offset: int, segment: bytes) -> None:
         """Buffer a received segment; raise FrameError if out of order or beyond the window."""
         if self._end is not None or offset != self._arrived:
             raise FrameError(
@@ -170,9 +170,9 @@ class ReceivingPipe(V1Pipe):
                     continue
                 segment, self._waiting = self._waiting, bytearray()
                 await self._write(segment)
-                self._tell()
+                self._send_read_ack()
         except OSError as exc:
-            self.finish(unwritable(exc.strerror or str(exc), exc.errno))
+            self.finish(target_write_error(exc.strerror or str(exc), exc.errno))
             self._link.outbound.refuse(self.key, ErrorNumber.SYSTEM, exc.errno or 0)
             return
         if stat.S_ISSOCK(os.fstat(self._descriptor).st_mode):
@@ -182,7 +182,7 @@ class ReceivingPipe(V1Pipe):
             ):
                 sock.shutdown(socket.SHUT_WR)
         self.finish()
-        self._link.outbound.tell_read(self.key, self._written)
+        self._link.outbound.queue_read_ack(self.key, self._written)
 
     async def _write(self, segment: bytearray) -> None:
         view = memoryview(segment)
@@ -198,10 +198,10 @@ class ReceivingPipe(V1Pipe):
             self._done_bytes += count
             self._moved_bytes += count
             self._link.inbound.received_bytes += count
-            if self._written - self._told >= self.window_bytes // 4:
-                self._tell()
+            if self._written - self._acked_offset >= self.window_bytes // 4:
+                self._send_read_ack()
 
-    def _tell(self) -> None:
-        if self._written != self._told:
-            self._told = self._written
-            self._link.outbound.tell_read(self.key, self._written)
+    def _send_read_ack(self) -> None:
+        if self._written != self._acked_offset:
+            self._acked_offset = self._written
+            self._link.outbound.queue_read_ack(self.key, self._written)

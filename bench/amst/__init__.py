@@ -1,0 +1,1 @@
+"""Benchmarks of the multi-stream transport (AMST), and its peers."""

@@ -1,0 +1,1 @@
+"""Benchmarks of REST, gRPC, events and the web page."""

@@ -1,0 +1,163 @@
+"""Benchmark a node's REST, gRPC, events and web page against the bare libraries."""
+
+from __future__ import annotations
+
+import argparse
+import http.client
+import json
+import shutil
+import subprocess
+import tempfile
+import time
+from contextlib import closing
+from importlib import import_module
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from bench import plotting
+from bench.backends.rest_load import admin_token
+from bench.harness import (
+    ROOT,
+    BenchError,
+    child_environment,
+    percentile,
+    print_progress,
+    python_command,
+    run_interleaved,
+)
+from bench.nodes.node import BootedNode, cpu_seconds
+
+PARTS = ("rest", "grpc", "events", "page")
+PATHS = {"rest": "/api/v1/version", "grpc": "/novacron.v1.NovaCron/Version"}
+"""The version handler does almost nothing, so these paths measure request overhead."""
+CONCURRENCY = 16
+NO_RATE_LIMIT = ("--set", "api.rate_limit=1000000", "--set", "api.rate_burst=1000000")
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS, help="parts to measure")
+    parser.add_argument("--rounds", type=int, default=7, help="REST and gRPC rounds (default: 7)")
+    parser.add_argument("--calls", type=int, default=3000, help="calls per round (default: 3000)")
+
+
+def measure(args: argparse.Namespace) -> dict[str, Any]:
+    if args.rounds < 1 or args.calls < CONCURRENCY:
+        raise BenchError(f"--rounds must be at least 1 and --calls at least {CONCURRENCY}")
+    result = {}
+    for part in args.only:
+        print_progress(f"{part}\n")
+        if part in PATHS:
+            result[part] = _measure_calls(part, args.rounds, args.calls)
+        else:
+            result[part] = getattr(import_module(f"bench.api.{part}"), f"measure_{part}")()
+    return result
+
+
+class Load:
+    """An h2load workload against one server; *size* is the expected response size in bytes."""
+
+    def __init__(
+        self, options: list[str], path: str, address: str, pid: int, calls: int, size: int
+    ) -> None:
+        self._options, self._path = options, path
+        self._command = ["h2load", f"-n{calls}", *options, f"http://{address}{path}"]
+        self._pid, self._calls, self._size = pid, calls, size
+        self.rounds: list[dict[str, float]] = []
+
+    def for_server(self, address: str, pid: int) -> Load:
+        """Return the same workload for another server."""
+        return Load(self._options, self._path, address, pid, self._calls, self._size)
+
+    def run(self) -> None:
+        with tempfile.NamedTemporaryFile("r") as log:
+            before, began = cpu_seconds(self._pid), time.monotonic()
+            command = [*self._command, f"--log-file={log.name}"]
+            ran = subprocess.run(command, capture_output=True, text=True, timeout=600)
+            cpu, took = cpu_seconds(self._pid) - before, time.monotonic() - began
+            delays = [int(line.split()[2]) / 1000 for line in log]
+        # A gRPC error also has HTTP status 200 but no message, so check the byte count.
+        if f"({self._calls * self._size}) data" not in ran.stdout:
+            raise BenchError(f"some API calls failed:\n{ran.stdout}{ran.stderr}")
+        self.rounds.append(
+            {
+                "calls_per_second": self._calls / took,
+                "p50_ms": percentile(delays, 0.5),
+                "p99_ms": percentile(delays, 0.99),
+                "cpu_us_per_call": 1e6 * cpu / self._calls,
+            }
+        )
+
+    def medians(self) -> dict[str, float]:
+        warm_up, *counted = self.rounds
+        return {key: round(median(one[key] for one in counted), 1) for key in warm_up}
+
+
+def build_version_load(protocol: str, node: BootedNode, calls: int) -> tuple[Load, str]:
+    """Return a workload of version calls to *node*, and the response for the bare server."""
+    from bench.api.bare import encode_grpc_frame
+
+    if shutil.which("h2load") is None:
+        raise BenchError("h2load is missing: apt install nghttp2-client")
+    bearer = f"Bearer {admin_token(node.data_dir)}"
+    with closing(http.client.HTTPConnection(node.address("rest"))) as connection:
+        connection.request("GET", PATHS["rest"], headers={"authorization": bearer})
+        response = connection.getresponse()
+        body = response.read()
+    content = json.loads(body)
+    options = ["--h1", f"-c{CONCURRENCY}"]
+    if protocol == "grpc":
+        body = encode_grpc_frame(content)
+        request = node.data_dir.with_name("request")
+        request.write_bytes(bytes(5))
+        options = [f"-m{CONCURRENCY}", f"-d{request}", "-Hcontent-type: application/grpc"]
+    options.append(f"-Hauthorization: {bearer}")
+    load = Load(options, PATHS[protocol], node.address("rest"), node.process.pid, calls, len(body))
+    return load, json.dumps({"headers": response.getheaders(), "content": content})
+
+
+def _measure_calls(protocol: str, rounds: int, calls: int) -> dict[str, Any]:
+    with (
+        tempfile.TemporaryDirectory() as work,
+        BootedNode(Path(work, "data"), *NO_RATE_LIMIT) as node,
+    ):
+        own, answer = build_version_load(protocol, node, calls)
+        command = python_command("-m", "bench.api.bare", protocol, answer)
+        with subprocess.Popen(
+            command, cwd=ROOT, env=child_environment(), stdout=subprocess.PIPE, text=True
+        ) as server:
+            try:
+                assert server.stdout is not None
+                peer = own.for_server(server.stdout.readline().strip(), server.pid)
+                run_interleaved([own.run, peer.run], rounds, warm_up=1)
+            finally:
+                server.kill()
+        node.stop()
+    ours, bare = own.medians(), peer.medians()
+    return {
+        "ratio_to_bare": round(ours["calls_per_second"] / bare["calls_per_second"], 2),
+        "cpu_ratio_to_bare": round(bare["cpu_us_per_call"] / ours["cpu_us_per_call"], 2),
+        **ours,
+        "bare": bare,
+    }
+
+
+def as_text(result: dict[str, Any]) -> str:
+    lines = []
+    for part in (part for part in PARTS if part in result):
+        bare = result[part].get("bare", {})
+        lines.append(f"{part:24}{'node':>12}{'bare' if bare else '':>12}")
+        lines += [
+            f"  {key:22}{value!s:>12}{bare.get(key, ''):>12}"
+            for key, value in result[part].items()
+            if key != "bare"
+        ]
+    return "\n".join(line.rstrip() for line in lines)
+
+
+def plot(result: dict[str, Any], path: Path) -> None:
+    parts = [part for part in PARTS if "ratio_to_bare" in result.get(part, {})]
+    figure, axes = plotting.subplots(1, 1, width=7, height=3)
+    axes.barh(parts, [result[part]["ratio_to_bare"] for part in parts])
+    axes.set_xlabel("throughput relative to the bare library")
+    plotting.save(figure, path, result["environment"])

@@ -1,0 +1,1 @@
+"""Benchmarks of compression and deduplication (HDE), and their test data."""

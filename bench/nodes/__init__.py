@@ -1,0 +1,1 @@
+"""Runs and observes node processes for benchmarks and tests."""

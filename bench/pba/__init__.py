@@ -1,0 +1,1 @@
+"""Benchmarks of bandwidth prediction (PBA), and training of the shipped model."""

@@ -1,0 +1,1 @@
+"""Benchmarks of state synchronisation (ASS): Raft and gossip."""

@@ -1,0 +1,1 @@
+"""Benchmarks of VM starts, migration and placement (ITP)."""

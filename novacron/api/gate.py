@@ -1,0 +1,498 @@
+"""The gate for all calls: authentication, rate limit, role check, size limit, deadline, audit.
+
+The steps run in order of increasing cost: the body is read only after the caller is authenticated,
+rate-limited and authorised for the route.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from functools import cached_property, partial
+from typing import TYPE_CHECKING
+from urllib.parse import unquote
+
+import trio
+
+from novacron import observe, spans
+from novacron.api.errors import (
+    BodyTooLargeError,
+    DeadlineError,
+    ForbiddenError,
+    RouteNotFoundError,
+    SlowBodyError,
+    UnauthenticatedError,
+    UpgradeRequiredError,
+)
+from novacron.api.operations.caller import Caller
+from novacron.api.operations.operation import add_node_prefix, audit_action, split_node_prefix
+from novacron.api.rest.call import Call, Disconnected, linger_on_close, replay_body
+from novacron.api.rest.problems import incident_problem, problem_of, status_of
+from novacron.api.rest.router import PREFIX, Router
+from novacron.component import JsonObject
+from novacron.errors import DeniedError, NovaCronError, RateLimitedError
+from novacron.http.asgi import (
+    AsgiApp,
+    Message,
+    Receive,
+    Scope,
+    Send,
+    cross_site_origin,
+    find_header,
+    is_encrypted,
+    is_proxied,
+    wants_websocket,
+)
+from novacron.rates import Buckets, address_key
+from novacron.security import Principal, Role
+from novacron.security.access.policy import RULES, decide
+from novacron.security.access.token_policy import STATE_PREFIX
+
+if TYPE_CHECKING:
+    from novacron.api.component import Services
+    from novacron.api.web.sessions import Sessions
+    from novacron.api.websocket.streams import Streams
+    from novacron.cluster.tokens.state_tokens import StateTokens
+
+log = logging.getLogger("novacron.api")
+
+SESSION_PATH = PREFIX + "/session"
+"""Where browsers log in and out."""
+
+DENIAL_COST_TOKENS = 10.0
+"""Charged to the address of a denied call, so guessing is ten times slower than valid use."""
+
+AUDIT_TIMEOUT_SECONDS = 2.0
+"""For recording the outcome of a change, even after its deadline or during shutdown."""
+
+FOREIGN_SITE_REMEDY = "use a page served by this node; a reverse proxy must pass the Host header with its port, or send X-Forwarded-Host from an address in api.trusted_proxies"
+
+_denied = observe.Counter("novacron_api_denied_total", "Denied API calls, by reason.", ("reason",))
+_incidents = observe.Counter(
+    "novacron_api_incidents_total", "API calls that failed with an unexpected error."
+)
+
+
+class Gate:
+    """The API as an ASGI application. *request_timeout* is the seconds allowed per call, including
+    its body and response."""
+
+    def __init__(
+        self,
+        router: Router,
+        services: Services,
+        buckets: Buckets,
+        *,
+        max_request_bytes: int,
+        request_timeout: float,
+    ) -> None:
+        self.router = router
+        self._services = services
+        self._cluster_tokens = services.cluster_tokens
+        self._security = services.security
+        self._buckets = buckets
+        self.max_request_bytes = max_request_bytes
+        self.request_timeout = request_timeout
+
+    @cached_property
+    def streams(self) -> Streams:
+        # Imported lazily to keep boot fast.
+        from novacron.api.websocket.streams import Streams
+
+        return Streams(self._services)
+
+    @cached_property
+    def _sessions(self) -> Sessions:
+        from novacron.api.web.sessions import Sessions
+
+        return Sessions(self._services.identity.node_id, self._security.audit)
+
+    @cached_property
+    def _state_tokens(self) -> StateTokens | None:
+        from novacron.cluster.tokens.state_tokens import StateTokens
+
+        return None if self._services.state is None else StateTokens(self._services.state)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        call = Call(scope, send)
+        with call.span or spans.UNTRACED:
+            await self._handle_call(call, receive)
+            call.annotate_span()
+
+    async def _handle_call(self, call: Call, receive: Receive) -> None:
+        try:
+            with trio.move_on_after(self.request_timeout) as deadline:
+                # Long-running calls extend the deadline.
+                call.scope["state"]["deadline"] = deadline
+                if not await self._serve_public(call):
+                    await self._authorize_and_dispatch(call, receive)
+            if deadline.cancelled_caught:
+                raise self._timeout_error(call)
+        except Disconnected:
+            return
+        except NovaCronError as exc:
+            await self._send_error(call, exc, receive)
+        except Exception as exc:
+            await self._report_incident(call, exc)
+
+    async def _serve_public(self, call: Call) -> bool:
+        """Serve the web page and session status, which need no login; return whether it did."""
+        path = call.scope["path"]
+        if call.method == "GET" and path == SESSION_PATH:
+            await self._sessions.send_status(call.scope, call.send)
+        elif call.method == "GET" and (path == "/" or path.startswith("/web/")):
+            from novacron.api.web.files import serve_file
+
+            await serve_file(call.scope, call.send)
+        return call.status is not None
+
+    async def _authorize_and_dispatch(self, call: Call, receive: Receive) -> None:
+        try:
+            call.principal = await self._authenticate(call)
+        except UnauthenticatedError as exc:
+            if call.by_cookie:
+                self._sessions.end(call.scope)
+            # Audit before rate limiting: the attempt was made either way, and the audit log has its
+            # own limit for repeated denials.
+            await self._record_denial(call, "api.call", exc.code, exc.why)
+            self._apply_rate_limit(call)
+            _denied.inc("unauthenticated")
+            raise
+        except RateLimitedError as exc:
+            # This address has caused too many lookups of unknown tokens.
+            await self._record_denial(call, "api.call", exc.code, exc.why)
+            _denied.inc("rate")
+            raise
+        self._apply_rate_limit(call)
+        if named := find_header(call.scope["headers"], b"novacron-node"):
+            # Normalise to the path form, also for the audit log.
+            call.scope["path"] = add_node_prefix(
+                PREFIX, call.scope["path"], named.decode("latin-1")
+            )
+        node, path = split_node_prefix(PREFIX, call.scope["path"])
+        call.scope["state"]["node"] = node
+        stream = self._route_stream(call, path)
+        # A gRPC call supplies its own routing function.
+        route = call.scope["state"].pop("route", self._route)
+        template, action, app = stream or route(call, path)
+        decision = decide(call.principal, action)
+        call.route = template
+        why, remedy = decision.why, decision.remedy
+        if decision.allowed:
+            why = ""
+            if (stream or call.by_cookie) and (site := self._cross_site_origin(call, bool(stream))):
+                # Browsers let any page open a WebSocket with the user's cookies, and SameSite
+                # treats another port of this host as the same site.
+                why, remedy = f"cross-site request from {site}", FOREIGN_SITE_REMEDY
+        if why:
+            _denied.inc("forbidden")
+            error = ForbiddenError(
+                f"{call.method} {template} is not allowed", why=why, remedy=remedy
+            )
+            await self._record_denial(call, action, error.code, why)
+            raise error
+        if call.method == "PUT" and stream:
+            receive = self._stream_body(call, receive)
+        else:
+            body = await self._read_body(call, receive)
+            receive = replay_body(body, receive)
+            if call.operation is not None and call.operation.dry_run == "on request":
+                call.dry_run = call.operation.is_dry_run(_parse_json_fields(body))
+        if RULES[action].changes:
+            call.principal = call.principal._replace(address=call.source)
+        call.caller = Caller(call.principal, private=is_encrypted(call.scope))
+        call.scope["state"]["caller"] = call.caller
+        if stream or call.scope["state"].get("lasts"):
+            # Only for streams: this creates a reference cycle that needs the garbage collector.
+            call.scope["state"]["authenticate"] = partial(self._authenticate, call)
+        if RULES[action].changes:
+            await self._run_audited(call, action, app, receive)
+        else:
+            await app(call.scope, receive, call.send)
+            if call.status == 403:
+                # The handler denied access to a specific resource.
+                _denied.inc("resource")
+                await self._record_denial(call, action, ForbiddenError.code, "")
+
+    # --- Authentication --------------------------------------------------------------------------
+
+    async def _authenticate(self, call: Call) -> Principal:
+        header = find_header(call.scope["headers"], b"authorization")
+        if header is None and find_header(call.scope["headers"], b"cookie"):
+            header = self._sessions.authorization(call.scope)
+            call.by_cookie = header is not None
+        if header is not None:
+            scheme, _, secret = header.decode("latin-1").partition(" ")
+            if scheme.lower() != "bearer":
+                raise UnauthenticatedError(
+                    "authentication failed",
+                    why="the Authorization header does not use the Bearer scheme",
+                    remedy="send Authorization: Bearer TOKEN",
+                )
+            if secret.startswith("ncj_"):
+                return await self._authenticate_join_token(secret.strip(), call.source)
+            principal = self._security.tokens.authenticate(secret.strip())
+            if principal is None:
+                in_state = secret.lstrip().startswith(STATE_PREFIX)
+                if shared := self._state_tokens if in_state else self._cluster_tokens:
+                    principal = await shared.authenticate(secret.strip(), call.source)
+            if principal is None:
+                raise UnauthenticatedError(
+                    "authentication failed",
+                    why="the token is unknown, has expired or was revoked",
+                    remedy="create a token with `novacron token create`",
+                )
+            return principal
+        certificate: bytes | None = call.scope["state"].get("client_certificate")
+        if certificate is not None:
+            if is_proxied(call.scope):
+                # The certificate is the proxy's: accepting it would give all its clients node
+                # rights.
+                raise UnauthenticatedError(
+                    "authentication failed",
+                    why="client certificates are not accepted through a reverse proxy",
+                    remedy="send Authorization: Bearer TOKEN, or connect directly from an address "
+                    "that is not in api.trusted_proxies",
+                )
+            try:
+                # In a thread: the first call imports the X.509 library.
+                peer = await trio.to_thread.run_sync(
+                    self._security.certificates.identify, certificate
+                )
+            except DeniedError as exc:
+                raise UnauthenticatedError(
+                    "authentication failed", why=f"client certificate rejected: {exc.why}"
+                ) from exc
+            return Principal("certificate", peer.node_id, Role.NODE)
+        raise UnauthenticatedError(
+            "authentication failed",
+            why="the request has neither a token nor a client certificate",
+            remedy="send Authorization: Bearer TOKEN; create a token with `novacron token create`",
+        )
+
+    async def _authenticate_join_token(self, secret: str, source: str) -> Principal:
+        if self._services.trust is not None:
+            await self._services.trust.fetch_join_token(secret, source)
+        try:
+            return self._security.join_tokens.authenticate(secret)
+        except DeniedError as exc:
+            raise UnauthenticatedError(exc.what, why=exc.why, remedy=exc.remedy) from exc
+
+    def _cross_site_origin(self, call: Call, is_stream: bool) -> str:
+        scope = call.scope
+        login_origin = self._sessions.origin(scope) if call.by_cookie else ""
+        is_download = is_stream and call.method == "GET" and not wants_websocket(scope["headers"])
+        return cross_site_origin(scope, login_origin, is_download=is_download)
+
+    def _apply_rate_limit(self, call: Call) -> None:
+        """Charge the caller's token bucket, or raise RateLimitedError if it is empty."""
+        now = trio.current_time()
+        if call.principal is None:
+            key, cost = address_key(call.source), DENIAL_COST_TOKENS
+        else:
+            key, cost = f"{call.principal.kind} {call.principal.name}", 1.0
+        wait = self._buckets.take(key, now, cost)
+        if wait > 0:
+            _denied.inc("rate")
+            raise RateLimitedError(
+                "too many requests",
+                why=f"the rate limit is {self._buckets.rate:g} per second with a burst of {self._buckets.burst}",
+                remedy="retry after the time given in the Retry-After header",
+                key="api.rate_limit",
+                retry_after=wait,
+            )
+
+    # --- Routes ----------------------------------------------------------------------------------
+
+    def _route_stream(self, call: Call, path: str) -> tuple[str, str, AsgiApp] | None:
+        """Route a WebSocket, upload or download request; return None for any other request."""
+        opens = call.method == "GET" and wants_websocket(call.scope["headers"])
+        # Check the suffix first, so other GETs skip the lookup. A HEAD must not start an export.
+        downloads = path.endswith("/export") and call.method == "GET" and not call.head
+        if not opens and not downloads and call.method != "PUT":
+            return None
+        found = self.streams.find(PREFIX, path)
+        if found is None or not (opens or (found[0].downloads if downloads else found[0].uploads)):
+            return None
+        row, in_path = found
+        return PREFIX + row.path, row.action, partial(self.streams.serve, row, in_path)
+
+    def _route(self, call: Call, path: str) -> tuple[str, str, AsgiApp]:
+        if path == SESSION_PATH:
+            return SESSION_PATH, "access.read", self._sessions.handle_request
+        try:
+            operation, in_path = self.router.find(call.method, path)
+        except RouteNotFoundError:
+            if self.streams.find(PREFIX, path):
+                raise UpgradeRequiredError(
+                    f"{path[:200]} requires a WebSocket upgrade",
+                    remedy="connect with a WebSocket client",
+                ) from None
+            raise
+        call.operation, call.dry_run = operation, operation.dry_run == "always"
+        answer = partial(self.router.handle_request, operation, in_path)
+        return PREFIX + operation.path, operation.action, answer
+
+    # --- Audit log -------------------------------------------------------------------------------
+
+    async def _run_audited(self, call: Call, action: str, app: AsgiApp, receive: Receive) -> None:
+        # Audit first, so no change goes unrecorded; with audit_on_failure: stop, a failure here
+        # prevents the change.
+        await self._write_audit_record(call, action, "started")
+        outcome = "failure"
+        try:
+            await app(call.scope, receive, call.send)
+            if call.status is not None and call.status < 400:
+                outcome = "success"
+            elif call.status == 403:
+                _denied.inc("resource")
+                outcome = "denied"
+        finally:
+            with trio.CancelScope(
+                shield=True, deadline=trio.current_time() + AUDIT_TIMEOUT_SECONDS
+            ):
+                try:
+                    await self._write_audit_record(call, action, outcome)
+                except NovaCronError as exc:
+                    # The change has been made and its start audited, so do not report a failure.
+                    log.error("cannot write the outcome of a call to the audit log: %s", exc)
+
+    async def _record_denial(self, call: Call, action: str, reason: str, why: str) -> None:
+        try:
+            await self._security.audit.append_denied(
+                audit_action(action, dry_run=call.dry_run),
+                _audit_actor(call),
+                _audit_target(call),
+                call.source,
+                {
+                    "request": call.id,
+                    "method": call.method[:16],
+                    "reason": reason,
+                    "why": why,
+                    **self._token_name(call),
+                },
+            )
+        except NovaCronError as exc:
+            # The call is denied regardless.
+            log.error("cannot write a denied call to the audit log: %s", exc)
+
+    async def _write_audit_record(self, call: Call, action: str, outcome: str) -> None:
+        await self._security.audit.append(
+            action=audit_action(action, dry_run=call.dry_run),
+            actor=_audit_actor(call),
+            target=_audit_target(call),
+            outcome=outcome,
+            source=call.source,
+            details={
+                "request": call.id,
+                "method": call.method[:16],
+                "status": call.status,
+                **_audit_user(call),
+                **self._token_name(call),
+                **({"dry_run": True} if call.dry_run else {}),
+            },
+        )
+
+    def _token_name(self, call: Call) -> dict[str, str]:
+        """Return a node token's name for the audit log, since other nodes cannot look it up."""
+        token = self._security.tokens.find(call.principal.name) if call.principal else None
+        return {"token_name": token.name} if token else {}
+
+    # --- Size of the body ------------------------------------------------------------------------
+
+    async def _read_body(self, call: Call, receive: Receive) -> bytes:
+        """Read the whole request body, failing as soon as it exceeds the size limit."""
+        limit = self.max_request_bytes
+        length = find_header(call.scope["headers"], b"content-length")
+        # h11 has checked that it is a number.
+        if length is not None and int(length) > limit:
+            raise self._too_large_error()
+        received = bytearray()
+        call.reading = True
+        while True:
+            message = await receive()
+            if message["type"] == "http.disconnect":
+                raise Disconnected
+            received += message.get("body", b"")
+            if len(received) > limit:
+                raise self._too_large_error()
+            if not message.get("more_body", False):
+                call.reading = False
+                return bytes(received)
+
+    def _stream_body(self, call: Call, receive: Receive) -> Receive:
+        """Return a ``receive`` for a body of any size, with a timeout on each chunk."""
+        call.reading = True
+
+        async def received() -> Message:
+            with trio.move_on_after(self.request_timeout) as late:
+                message = await receive()
+                call.reading = message["type"] == "http.request" and message.get("more_body", False)
+            if late.cancelled_caught:
+                raise self._timeout_error(call)
+            return message
+
+        return received
+
+    def _too_large_error(self) -> BodyTooLargeError:
+        return BodyTooLargeError(
+            "the request is too large",
+            why=f"the body is limited to {self.max_request_bytes} bytes",
+            key="api.max_request_bytes",
+        )
+
+    # --- Failures --------------------------------------------------------------------------------
+
+    def _timeout_error(self, call: Call) -> NovaCronError:
+        why = f"the time limit is {self.request_timeout:g} s"
+        if call.reading:
+            return SlowBodyError("timed out reading the request body", why=why)
+        return DeadlineError("the request timed out", why=why, key="api.request_timeout")
+
+    async def _send_error(self, call: Call, error: NovaCronError, receive: Receive) -> None:
+        if status_of(error) == 500:
+            await self._report_incident(call, error)
+            return
+        if call.status is not None:
+            return
+        send: Send = call.send
+        if isinstance(error, BodyTooLargeError) or call.reading:
+            send = linger_on_close(call.send, receive)
+        await problem_of(error).respond(send, call.id)
+
+    async def _report_incident(self, call: Call, error: Exception) -> None:
+        _incidents.inc()
+        log.error(
+            "incident %s: %s %s failed unexpectedly",
+            call.id,
+            call.method,
+            call.scope["path"],
+            exc_info=error,
+            extra={"request": call.id},
+        )
+        if call.status is None:
+            await incident_problem(call.id).respond(call.send, call.id)
+
+
+def _parse_json_fields(body: bytes) -> JsonObject:
+    """Return the fields of a JSON body, or {} if it is malformed; validation reports that later."""
+    try:
+        fields = json.loads(body)
+    except (ValueError, RecursionError):
+        return {}
+    return fields if isinstance(fields, dict) else {}
+
+
+def _audit_actor(call: Call) -> str:
+    return str(Caller(call.principal)) if call.principal else "anonymous"
+
+
+def _audit_user(call: Call) -> dict[str, str]:
+    """Return the user name from the ``Novacron-User`` header, as audit details."""
+    named = find_header(call.scope["headers"], b"novacron-user")
+    return {"user": unquote(named.decode("latin-1"))[:100]} if named else {}
+
+
+def _audit_target(call: Call) -> str:
+    target = call.caller.target if call.caller else ""
+    return target or call.scope["path"][:200]

@@ -1,0 +1,465 @@
+"""Response records of VM, image and task operations."""
+
+from typing import TYPE_CHECKING, Any, Literal, get_args, get_origin
+
+from pydantic import Field, create_model
+
+from novacron.api.operations.responses.response import Response
+from novacron.vm.settings import SETTINGS
+
+
+class PublishedPortView(Response):
+    """A guest port that is forwarded from this host."""
+
+    protocol: Literal["tcp", "udp"]
+    host_address: str
+    host_port: int
+    guest_port: int
+
+
+class ReplicaView(Response):
+    """The replica of a VM's disks on another node."""
+
+    node: str | None = Field(
+        description="Name of the node that holds the replica; null until a replica is complete."
+    )
+    copied_at: float | None = Field(description="Time of the replica's data, in epoch seconds.")
+    sent_bytes: int = Field(description="Bytes sent in the last replication round.")
+    why: str = Field(description="Why replication is lagging; otherwise empty.")
+
+
+class HeldReplica(Response):
+    """A replica stored on this node."""
+
+    id: str = Field(description="Id of the replicated VM.")
+    name: str = Field(description="Name of the replicated VM.")
+    source: str = Field(description="Name of the source node.")
+    copied_at: float = Field(description="Time of the replica's data, in epoch seconds.")
+    used_bytes: int = Field(description="Space used in the storage pools.")
+
+
+class ReplicaList(Response):
+    """The replicas that a node holds."""
+
+    replicas: list[HeldReplica]
+
+
+def _build_settings_model(model: str, *, listed: bool) -> type[Response]:
+    """Build a model of the VM settings that lists show (*listed*), or of the remaining ones."""
+    fields: dict[str, Any] = {}
+    for name, one in SETTINGS.items():
+        if one.setting.listed != listed:
+            continue
+        kind, default = one.type, one.default
+        if get_origin(kind) is tuple:
+            kind, default = list[get_args(kind)[0]], list(default)  # type: ignore[misc]
+        given = ... if one.setting.in_every_release else default
+        fields[name] = (kind, Field(given, description=one.setting.in_view))
+    return create_model(model, __base__=Response, **fields)
+
+
+if TYPE_CHECKING:
+
+    class _ListedSettings(Response): ...
+
+    class _OtherSettings(Response): ...
+
+else:
+    _ListedSettings = _build_settings_model("_ListedSettings", listed=True)
+    _OtherSettings = _build_settings_model("_OtherSettings", listed=False)
+
+
+class VmSummary(_ListedSettings):
+    """Summary of a VM."""
+
+    id: str = Field(description="The VM's permanent id.")
+    name: str = Field(description="The VM's name, unique on this node.")
+    state: Literal[
+        "creating",
+        "starting",
+        "running",
+        "paused",
+        "stopping",
+        "stopped",
+        "deleting",
+        "unresponsive",
+        "unknown",
+    ] = Field(
+        description="The VM's state. unresponsive: its QEMU is running but not responding. unknown: its node is unreachable."
+    )
+    why: str = Field(description="Why the VM is in this state, if notable; otherwise empty.")
+    image: str | None = Field(description="Name of the image that the VM was created from.")
+    addresses: list[str] = Field(description="Known IP addresses of the guest.")
+    publish: list[PublishedPortView] = Field(description="Forwarded guest ports.")
+    uptime_seconds: float | None = Field(description="Null unless the VM is running.")
+    started_at: float | None = Field(description="Epoch seconds; null unless running.")
+    pid: int | None = Field(description="QEMU's process id; null unless the VM is running.")
+    accelerator: str | None = Field(description="kvm or tcg (emulation); null unless running.")
+    wanted: Literal["running", "stopped"] = Field(description="The VM's desired state.")
+    restart_needed: bool = Field(False, description="Whether a change awaits the next start.")
+    exposed: str = Field(
+        "",
+        description="Why the VM could not fail over now although on_node_loss is restart; otherwise empty.",
+    )
+    replicate_seconds: int | None = Field(
+        None,
+        description="Interval at which the VM's disks are replicated to another node; null if disabled.",
+    )
+    replica: ReplicaView | None = Field(None, description="Null if replication is disabled.")
+    taken_from: str | None = Field(None, description="The node that the VM failed over from.")
+    taken_at: float | None = Field(None, description="Fail-over time, in epoch seconds.")
+    taken_replica_at: float | None = Field(
+        None,
+        description="Point in time of the replica's data, if the VM failed over from a replica.",
+    )
+    created_at: float = Field(description="Seconds since the epoch.")
+    restarts: int = Field(description="Automatic restarts since an operator last started the VM.")
+    last_exit: str | None = Field(description="Description of how the VM last exited.")
+    cpu_percent: float | None = Field(None, description="Recent CPU usage; 100 is one CPU.")
+    node: str = Field("", description="Name of the VM's node.")
+    stranded: bool = Field(
+        False,
+        description="Whether no running node hosts the VM; `why` then says what recovery is waiting for.",
+    )
+    pending_rollback: str = Field(
+        "", description="The failed task that is not rolled back yet, and why; otherwise empty."
+    )
+
+
+class DiskView(Response):
+    """A disk of a VM."""
+
+    name: str = Field(description="Also the serial number that the guest sees.")
+    kind: Literal["disk", "cdrom", "seed"] = Field(description="seed: the cloud-init data disk.")
+    pool: str
+    size_bytes: int = Field(description="Virtual size, as seen by the guest.")
+    used_bytes: int = Field(description="Space used in the storage pool.")
+    format: Literal["qcow2", "raw"]
+    image: str | None = Field(description="Id of the disk's backing image, or of the attached ISO.")
+
+
+class NicView(Response):
+    """A NIC of a VM."""
+
+    kind: Literal["user", "bridge"] = Field(description="user: NAT through this host.")
+    bridge: str | None
+    mac: str
+
+
+class SnapshotView(Response):
+    """A snapshot of a VM."""
+
+    name: str
+    created_at: float = Field(description="Seconds since the epoch.")
+    memory: bool = Field(description="Whether it includes RAM, so the VM is restored running.")
+    size_bytes: int
+    current: bool = Field(description="Whether the VM's disks are based on this snapshot.")
+
+
+class Sockets(Response):
+    """Unix sockets of a running VM on this host."""
+
+    monitor: str | None = Field(description="A QMP monitor socket for the operator's own use.")
+    screen: str | None = Field(description="The VNC socket.")
+
+
+class Vm(VmSummary, _OtherSettings):
+    """Full details of a VM."""
+
+    disks: list[DiskView]
+    nics: list[NicView]
+    snapshots: list[SnapshotView]
+    machine_type: str = Field(
+        "",
+        description="QEMU's machine type. Changes only when the VM boots on a QEMU that lacks it.",
+    )
+    kernel: str | None = Field(description="Id of the kernel image for direct boot.")
+    initrd: str | None = Field(description="Id of the initrd image.")
+    possible_loss_seconds: float | None = Field(
+        None,
+        description="Age of the VM's replica: writes made in this time would be lost if the node failed.",
+    )
+    console_log: str = Field(description="Path of the serial console log on this host.")
+    sockets: Sockets
+
+
+class VmList(Response):
+    """The VMs of a node."""
+
+    vms: list[VmSummary]
+
+
+class TaskProgress(Response):
+    """The progress of a task."""
+
+    done: int
+    total: int = Field(description="0 if unknown.")
+    unit: str = Field(description="bytes, steps or empty.")
+    text: str = Field(description="The task's current step.")
+    per_second: float = Field(description="Units per second; 0 if unknown.")
+    seconds_left: float | None = Field(description="Estimated time remaining; null if unknown.")
+
+
+class TaskError(Response):
+    """Why a task failed."""
+
+    what: str
+    why: str
+    remedy: str
+    code: str = Field(description="Stable error code, for use by programs.")
+
+
+class Task(Response):
+    """An asynchronous operation that continues after the request has returned."""
+
+    id: str
+    kind: str = Field(description="vm.create, image.import, …")
+    subject: str = Field(description="Name of the VM or image.")
+    state: Literal["waiting", "running", "done", "failed", "cancelled"]
+    version: int = Field(description="Increases with each change; used to wait for the next.")
+    progress: TaskProgress
+    created_at: float = Field(description="Seconds since the epoch, like all task times.")
+    started_at: float | None
+    finished_at: float | None
+    attempts: int
+    caller: str = Field(description="Who submitted the task, as named in the audit log.")
+    error: TaskError | None
+    result: dict[str, Any] = Field(description="The task's result, once it is done.")
+
+
+class TaskStarted(Response):
+    """A submitted task; poll `GET /tasks/{task}` for its progress."""
+
+    task: Task
+
+
+class TaskList(Response):
+    """Tasks, newest first."""
+
+    tasks: list[Task]
+
+
+class Image(Response):
+    """A disk image, ISO, kernel or initrd that VMs start from."""
+
+    id: str
+    name: str
+    kind: Literal["disk", "iso", "boot"] = Field(description="boot: a kernel or initrd.")
+    pool: str
+    format: Literal["qcow2", "raw"]
+    size_bytes: int = Field(description="Virtual size of the disk in the image.")
+    file_bytes: int = Field(description="The size of the file.")
+    sha256: str = Field(description="The hash of the file as it was imported.")
+    created_at: float = Field(description="Seconds since the epoch.")
+    source: str = Field(description="Source file name or URL, without credentials.")
+    used_by: list[str] = Field(description="Names of the VMs that use the image.")
+
+
+class ImageList(Response):
+    """The images of a node."""
+
+    images: list[Image]
+
+
+class ImageCopy(Response):
+    """One stored copy of an image."""
+
+    id: str
+    pool: str
+    shared: bool = Field(description="Whether the copy's storage pool is shared.")
+    nodes: list[str] = Field(description="Names of the nodes that use this file.")
+
+
+class ClusterImage(Image):
+    """An image with all its copies. `id` and `pool` refer to one copy: this node's, if it has one."""
+
+    reference: str = Field(description="The image's name; NAME@NODE or its id if ambiguous.")
+    nodes: list[str] = Field(description="Names of the nodes that have a copy.")
+    copies: list[ImageCopy]
+    uses: list[str] = Field(description="VMs, replicas and trash entries, each with its node.")
+
+
+class ClusterImageList(Response):
+    """The images of all nodes."""
+
+    images: list[ClusterImage]
+
+
+class Deleted(Response):
+    """The result of a deletion."""
+
+    deleted: str = Field(description="Id of the deleted object.")
+
+
+class Pool(Response):
+    """A storage pool: a directory that holds images and disks."""
+
+    name: str
+    path: str
+    shared: bool = Field(description="Whether all nodes mount the pool.")
+    state: str = Field(description="available; absent: not mounted; new: empty and never used.")
+    id: str | None = Field(description="The pool id that the node expects in the directory.")
+    size_bytes: int | None = Field(description="Null while the pool is absent.")
+    free_bytes: int | None = Field(description="Null while the pool is absent.")
+    why: str = Field(description="Why the pool is unusable; otherwise empty.")
+    nodes: list[str] = Field(
+        [], description="In lists only: the nodes that have a pool with this id."
+    )
+
+
+class PoolList(Response):
+    """The storage pools of a node."""
+
+    pools: list[Pool]
+
+
+class EventView(Response):
+    """An event: a change to a VM, image, task or node."""
+
+    number: int
+    time: float = Field(description="Seconds since the epoch.")
+    kind: Literal["vm", "image", "task", "node"]
+    subject: str = Field(description="Id of the object that changed.")
+    name: str
+    data: dict[str, Any] = Field(description="The object's new state.")
+
+
+class EventList(Response):
+    """Events, oldest first."""
+
+    events: list[EventView]
+    next: int = Field(description="Pass this as `after` in the next request.")
+    lost: bool = Field(description="Whether events after the requested number were discarded.")
+
+
+class Executed(Response):
+    """The result of a command run in the guest."""
+
+    exit_code: int | None
+    stdout: str
+    stderr: str
+    truncated: bool = Field(description="Whether the output was truncated.")
+
+
+class ConsoleLog(Response):
+    """The tail of a VM's serial console log."""
+
+    text: str
+
+
+class UsageSample(Response):
+    """Resource usage averaged over one step. Values that were not measured are null."""
+
+    at: int = Field(description="Start of the step, in seconds since the epoch.")
+    cpu_percent: float | None = Field(description="CPU usage; 100 is one CPU.")
+    memory_bytes: float | None = Field(description="Host memory in use.")
+    read_bps: float | None = Field(description="Bytes per second read from disks.")
+    written_bps: float | None = Field(description="Bytes per second written to disks.")
+    received_bps: float | None = Field(description="Bytes per second received from the network.")
+    sent_bps: float | None = Field(description="Bytes per second sent to the network.")
+
+
+class UsageHistory(Response):
+    """The resource usage history of a host or VM."""
+
+    start: int = Field(description="The time of the first step; seconds since the epoch.")
+    end: int = Field(description="Start of the last step, which is still in progress.")
+    step_seconds: int
+    samples: list[UsageSample] = Field(
+        description="Oldest first; periods when the host or VM was not running have no samples."
+    )
+
+
+class MoveCheck(Response):
+    """One compatibility check of a migration's destination node."""
+
+    part: str = Field(description="node, processor, memory, disks or network.")
+    text: str = Field(description="What the destination provides; empty if the check failed.")
+    fits: bool
+    what: str = Field(description="The incompatibility; empty if the check passed.")
+    why: str
+    remedy: str
+
+
+class MovePlan(Response):
+    """Feasibility and estimates for migrating a VM to another node."""
+
+    vm: str
+    node: str = Field(description="Name of the destination node.")
+    live: bool = Field(description="Whether the migration would be live.")
+    fits: bool = Field(description="Whether the VM can migrate to the destination.")
+    checks: list[MoveCheck]
+    memory_bytes: int = Field(
+        description="Upper bound of the RAM to send, not counting resent dirty pages; 0 if the VM is not running."
+    )
+    disk_bytes: int = Field(description="Space that the VM's disks use on the source.")
+    snapshot_bytes: int = Field(description="Size of the VM's snapshots.")
+    image_bytes: int = Field(description="Size of the images that the destination needs first.")
+    link_bytes_per_second: float | None = Field(
+        description="Current rate to the destination. This and the following fields are null if `fits` is false."
+    )
+    written_bytes_per_second: float | None = Field(
+        description="The rate at which the guest dirties its memory."
+    )
+    seconds: float | None = Field(
+        description="Expected duration. Also null if the guest dirties memory faster than the link can send it."
+    )
+    downtime_seconds: float | None = Field(description="Expected downtime.")
+    seconds_low: float | None = Field(None, description="Best-case duration.")
+    seconds_high: float | None = Field(
+        None, description="Worst-case duration; also null if the migration may not converge."
+    )
+    wire_bytes: int = Field(0, description="Expected total bytes on the wire, after compression.")
+    link_predicted: bool = Field(
+        False,
+        description="Whether the link rate was predicted from samples rather than briefly probed.",
+    )
+    promised: bool | None = Field(
+        None,
+        description="Whether the deadline and minimum rate are met in the worst case; null if neither was given.",
+    )
+
+
+class PlannedMove(Response):
+    """The planned destination of one VM."""
+
+    vm: str
+    node: str | None = Field(description="The destination node; null if no node can host the VM.")
+    why: str = Field(description="Why no node can host the VM; otherwise empty.")
+    seconds_low: float | None = Field(None, description="Best-case duration of the migration.")
+    seconds_high: float | None = Field(
+        None, description="Worst-case duration, if the guest dirties little memory."
+    )
+
+
+class DrainPlan(Response):
+    """The migrations that draining a node would perform."""
+
+    moves: list[PlannedMove]
+
+
+class Qemu(Response):
+    """The QEMU of a host."""
+
+    version: str | None = Field(description="Null if no usable QEMU is installed.")
+    path: str | None
+    accelerator: str | None = Field(description="kvm, or tcg for emulation.")
+    why: str = Field(description="Why this accelerator was chosen, or why no QEMU is usable.")
+
+
+class Capacity(Response):
+    """A host's capacity for VMs, and how much of it is committed."""
+
+    cordoned: bool = Field(description="Whether the node refuses new VMs.")
+    reason: str
+    until: float | None = Field(
+        None,
+        description="When the cordon expires, in seconds since the epoch; null if it does not expire.",
+    )
+    memory_bytes: int = Field(description="The host's memory.")
+    memory_committed_bytes: int = Field(description="Held by running VMs and by migrations.")
+    memory_limit_bytes: int = Field(description="Total memory that running VMs may use.")
+    cpus: int
+    cpus_committed: int
+    cpus_limit: int
+    qemu: Qemu

@@ -1,0 +1,1 @@
+"""Audit log checkpoints in the shared database, which reveal a rewritten log."""

@@ -1,0 +1,196 @@
+"""Sends this node's heartbeats and detects failed nodes from theirs."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Collection
+from typing import Final
+
+from novacron.cluster.fence.core import (
+    HEARTBEAT_SECONDS,
+    LEASE_SECONDS,
+    HeartbeatMonitor,
+    Lease,
+    fenceable_nodes,
+)
+from novacron.cluster.state.store import Entry, Expect, Put, Revision, StateStore
+
+logger = logging.getLogger("novacron.fence")
+
+HEARTBEAT_PREFIX: Final = "beat/"
+"""Followed by the node id. The value is ``COUNTER[ LEASE_SECONDS]`` or :data:`FENCED`."""
+FENCED: Final = b"fenced"
+POLL_INTERVAL_SECONDS: Final = 1.0
+
+
+def boot_time() -> float:
+    """Return the seconds since boot, from a monotonic clock that includes suspend."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+class Heartbeat:
+    """Renews this node's lease by incrementing its counter in the cluster state.
+
+    Args:
+      fenced: Called when this node finds itself fenced, before it gets a new lease. Must stop
+        everything that other nodes may have taken over.
+    """
+
+    def __init__(
+        self,
+        store: StateStore,
+        node: str,
+        fenced: Callable[[], None],
+        now: Callable[[], float] = boot_time,
+    ) -> None:
+        self.lease = Lease()
+        self._store = store
+        self._key = HEARTBEAT_PREFIX + node
+        self._fenced = fenced
+        self._now = now
+        self._count = 0
+        self._last: Revision | None = None
+        self._inherited_seconds = LEASE_SECONDS
+        """The lease that a previous run left with the watchdog. It is advertised until the watchdog
+        has a new deadline, since the node may fail between a heartbeat and that update."""
+
+    def mark_watchdog_updated(self) -> None:
+        """Record that the watchdog now enforces the current :attr:`lease`."""
+        self._inherited_seconds = LEASE_SECONDS
+
+    async def send(self, lease_seconds: float = LEASE_SECONDS) -> None:
+        """Send one heartbeat to renew the lease; on StateError the outcome is unknown."""
+        if await self._increment_counter(lease_seconds):
+            return
+        # The key was changed by another node, a previous run or an unacknowledged heartbeat.
+        entry = await self._store.get(self._key, within=HEARTBEAT_SECONDS)
+        if entry is not None and entry.value == FENCED:
+            logger.warning("this node was fenced; other nodes may have taken over its VMs")
+            self.lease.end()
+            self._fenced()
+        self._last = None if entry is None else entry.revision
+        self._inherited_seconds = (
+            LEASE_SECONDS if entry is None else _parse_lease_seconds(entry.value)
+        )
+        await self._increment_counter(lease_seconds)
+
+    async def _increment_counter(self, lease_seconds: float) -> bool:
+        sent_at = self._now()
+        self._count += 1
+        advertised = max(lease_seconds, self._inherited_seconds)
+        value = str(self._count) if advertised == LEASE_SECONDS else f"{self._count} {advertised:g}"
+        changes = [Put(self._key, value.encode())]
+        revision = await self._store.commit(
+            [Expect(self._key, self._last)], changes, within=HEARTBEAT_SECONDS
+        )
+        if revision is None:
+            return False
+        self._last = revision
+        self.lease.renew(sent_at, lease_seconds)
+        return True
+
+
+class FailureDetector:
+    """Detects failed nodes from their heartbeat counters.
+
+    Args:
+      removed: Ids of the nodes that were removed from the cluster.
+    """
+
+    def __init__(
+        self,
+        store: StateStore,
+        node: str,
+        now: Callable[[], float] = boot_time,
+        removed: Callable[[], Collection[str]] = tuple,
+    ) -> None:
+        self._removed = removed
+        self._store = store
+        self._key = HEARTBEAT_PREFIX + node
+        self._now = now
+        self._seen: dict[str, HeartbeatMonitor] = {}
+        self._beats: dict[str, Entry] = {}
+
+    async def poll(self) -> None:
+        """Read all nodes' heartbeats from the cluster state. Raises StateError."""
+        listing = await self._store.list(HEARTBEAT_PREFIX, within=HEARTBEAT_SECONDS)
+        now = self._now()
+        self._beats = {entry.key: entry for entry in listing.entries}
+        self._seen = {key: self._seen.get(key, HeartbeatMonitor()) for key in self._beats}
+        for key, entry in self._beats.items():
+            self._seen[key].observe(now, entry.revision)
+
+    def next_poll_delay(self) -> float:
+        """Return the seconds until the next poll, shortened if a lease expires before then."""
+        now = self._now()
+        due = (
+            seen.takeover_time(_parse_lease_seconds(self._beats[key].value)) - now
+            for key, seen in self._seen.items()
+        )
+        return min([POLL_INTERVAL_SECONDS, *(seconds for seconds in due if seconds > 0)])
+
+    def failed_nodes(self) -> frozenset[str]:
+        """Return the ids of the nodes that may be fenced without an operator's confirmation."""
+        # Nodes fenced earlier failed separately and no longer count.
+        fenced = {key for key, entry in self._beats.items() if entry.value == FENCED}
+        # Nor does a removed node with an expired lease, or the next failure would look like two.
+        fenced |= self._expired_keys() & {HEARTBEAT_PREFIX + node for node in self._removed()}
+        nodes = (self._beats.keys() | {self._key}) - fenced
+        found = (
+            fenceable_nodes(self._expired_keys() & nodes, self._suspect_keys() & nodes, nodes)
+            | fenced
+        )
+        return frozenset(key.removeprefix(HEARTBEAT_PREFIX) for key in found)
+
+    def unconfirmed_nodes(self) -> frozenset[str]:
+        """Return the ids of expired nodes that need an operator because too many failed at once."""
+        silent = frozenset(key.removeprefix(HEARTBEAT_PREFIX) for key in self._expired_keys())
+        return silent - self.failed_nodes()
+
+    def _expired_keys(self) -> set[str]:
+        now = self._now()
+        beats = self._beats
+        return {
+            k
+            for k, seen in self._seen.items()
+            if seen.is_expired(now, _parse_lease_seconds(beats[k].value))
+        }
+
+    def _suspect_keys(self) -> set[str]:
+        """Return the keys of nodes that missed a heartbeat without announcing a longer lease."""
+        now = self._now()
+        return {
+            key
+            for key, seen in self._seen.items()
+            if seen.is_suspect(now)
+            and _parse_lease_seconds(self._beats[key].value) == LEASE_SECONDS
+        }
+
+    async def fence(self, node: str, *, confirmed: bool = False) -> Revision | None:
+        """Fence a failed node so that it cannot renew its lease; return None if it is alive.
+
+        Otherwise returns the fence's revision, for :meth:`.Owners.switch_master_key`.
+
+        Args:
+          confirmed: An operator confirmed that it is off, so :meth:`unconfirmed_nodes` qualify too.
+        """
+        key = HEARTBEAT_PREFIX + node
+        entry = self._beats.get(key)
+        if entry is None or node not in (
+            self.failed_nodes() | self.unconfirmed_nodes() if confirmed else self.failed_nodes()
+        ):
+            return None
+        if entry.value == FENCED:
+            return entry.revision
+        await self._store.commit([Expect(key, entry.revision)], [Put(key, FENCED)])
+        # All nodes get here at about the same time, and any node's fence will do.
+        await self.poll()
+        entry = self._beats.get(key)
+        return entry.revision if entry is not None and entry.value == FENCED else None
+
+
+def _parse_lease_seconds(value: bytes) -> float:
+    """Return the lease duration encoded in a heartbeat *value*."""
+    _, space, seconds = value.partition(b" ")
+    return float(seconds) if space else LEASE_SECONDS

@@ -1,0 +1,101 @@
+"""Tries the state's endpoints in turn until one responds.
+
+Each attempt has its own deadline, since a request to a leader that has just died takes seven
+seconds to fail, if it ever does.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final, TypeVar
+
+import trio
+
+from novacron.cluster.state.engine import Engine
+from novacron.cluster.state.errors import StateError, StateUnavailableError, StateUnknownError
+from novacron.observe import Counter
+
+T = TypeVar("T")
+
+_RETRIES: Final = Counter(
+    "novacron_state_repeated_total",
+    "Cluster state requests that were retried after a failure or timeout.",
+)
+FIRST_ATTEMPT_SECONDS: Final = 0.5
+"""Doubles with each failed round, so that a slow host eventually succeeds."""
+MAX_ATTEMPT_SECONDS: Final = 8.0
+MIN_BACKOFF_SECONDS: Final = 0.02
+MAX_BACKOFF_SECONDS: Final = 0.5
+
+
+class Attempts:
+    """The outcome so far of one request's attempts."""
+
+    __slots__ = ("doubt", "why")
+
+    def __init__(self) -> None:
+        self.doubt = False
+        """Whether an attempt without a response may have been applied, or may still be."""
+        self.why = "no endpoint available"
+
+
+class Endpoints:
+    """Retries a call across the engines that *engines* returns, preferred first."""
+
+    def __init__(self, engines: Callable[[], Sequence[Engine]]) -> None:
+        self._engines = engines
+        self._preferred: Engine | None = None
+        """The last engine that responded."""
+
+    async def call_with_retry(
+        self, call: Callable[[Engine], Awaitable[T]], deadline: float, what: str, attempts: Attempts
+    ) -> T:
+        """Return the result of *call* on the first engine that responds.
+
+        Raises StateUnavailableError at *deadline*; *attempts* shows whether it may have been
+        applied.
+        """
+        timeout, pause = FIRST_ATTEMPT_SECONDS, MIN_BACKOFF_SECONDS
+        while True:
+            for engine in self._ordered_engines():
+                attempt_deadline = min(deadline, trio.current_time() + timeout)
+                try:
+                    with trio.CancelScope(deadline=attempt_deadline):
+                        found = await call(engine)
+                        self._preferred = engine
+                        return found
+                    attempts.doubt = True
+                    attempts.why = f"{engine.name} timed out"
+                except trio.Cancelled:
+                    attempts.doubt = True
+                    raise
+                except StateUnknownError as exc:
+                    attempts.doubt, attempts.why = True, _format_error(exc)
+                except StateUnavailableError as exc:
+                    attempts.why = _format_error(exc)
+                if trio.current_time() >= deadline:
+                    break
+                _RETRIES.inc()
+            if trio.current_time() + pause >= deadline:
+                # Use up the deadline, or a caller that retries with no endpoint would spin.
+                await trio.sleep_until(deadline)
+                raise StateUnavailableError(what, why=attempts.why, remedy=STATUS_REMEDY)
+            await trio.sleep(pause)
+            timeout, pause = (
+                min(MAX_ATTEMPT_SECONDS, 2 * timeout),
+                min(MAX_BACKOFF_SECONDS, 2 * pause),
+            )
+
+    def _ordered_engines(self) -> Sequence[Engine]:
+        engines = self._engines()
+        if len(engines) > 1 and self._preferred in engines[1:]:
+            start = engines.index(self._preferred)
+            return [*engines[start:], *engines[:start]]
+        return engines
+
+
+STATUS_REMEDY: Final = "check the voters with `novacron cluster status`"
+
+
+def _format_error(error: StateError) -> str:
+    return f"{error.what}: {error.why}" if error.why else error.what

@@ -1,0 +1,50 @@
+"""Maintains the local etcd: reclaims database space and picks up CA changes."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from typing import Final
+
+import trio
+
+from novacron.cluster.state.errors import StateCompactedError
+from novacron.cluster.state.etcd.member import Member, MemberStatus
+from novacron.cluster.state.voters.process import Voter
+
+logger = logging.getLogger("novacron.state")
+
+RESTART_STAGGER_SECONDS: Final = 6.0
+"""Long enough for a member to restart and catch up."""
+
+
+async def run_maintenance(voter: Voter, status: MemberStatus) -> None:
+    """Reclaim the local etcd's space and rotate its log, if needed. Raises StateError."""
+    voter.mark_started()
+    if not status.learner:
+        await reclaim_space(voter.member, status)
+    await trio.to_thread.run_sync(voter.trim_log)
+
+
+async def restart_if_outdated(voter: Voter, position: int) -> None:
+    """Restart etcd if its CA bundle or proxy changed, staggered by the voter's *position*.
+
+    Does not query etcd, which cannot respond while it distrusts the new CA.
+    """
+    if await trio.to_thread.run_sync(voter.outdated_seconds) > position * RESTART_STAGGER_SECONDS:
+        logger.info(
+            "restarting the local etcd: the CA bundle changed, or the relay is no longer needed"
+        )
+        voter.restart()
+
+
+async def reclaim_space(member: Member, status: MemberStatus) -> None:
+    """Compact and defragment etcd after a NOSPACE alarm, so that it accepts writes again."""
+    for alarm in await member.alarms():
+        if alarm.kind == "NOSPACE" and alarm.member == status.id:
+            logger.warning("etcd is out of space; compacting and defragmenting")
+            # Watchers of older revisions will list again.
+            with contextlib.suppress(StateCompactedError):
+                await member.compact(status.revision)
+            await member.defragment()
+            await member.disarm_alarm(alarm)

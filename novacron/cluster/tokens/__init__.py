@@ -1,0 +1,1 @@
+"""API tokens that every node of the cluster accepts."""

@@ -1,0 +1,1 @@
+"""Joining a cluster, and the certificates, CA key and CRL that its nodes share."""

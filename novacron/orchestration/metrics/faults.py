@@ -1,0 +1,99 @@
+"""Fault metrics for this node's VMs, replicas and pools, which alert rules read."""
+
+from __future__ import annotations
+
+import contextlib
+
+import trio
+
+from novacron.errors import NovaCronError
+from novacron.observe import Gauge
+from novacron.orchestration.metrics.usage import SAMPLE_INTERVAL_SECONDS
+from novacron.orchestration.vms.fence import Fence
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power
+from novacron.tasks.events import Events
+from novacron.tasks.queue import Tasks
+from novacron.vm.storage.pools import Pool, Pools
+
+MIN_UPDATE_INTERVAL_SECONDS = 1.0
+
+_down = Gauge(
+    "novacron_vm_down",
+    "1 while a VM that should be running is down, other than by an operator or a task.",
+    ("vm",),
+)
+_crashed = Gauge(
+    "novacron_vm_crash_timestamp_seconds",
+    "When a VM last exited without a clean shutdown.",
+    ("vm",),
+)
+_taken = Gauge(
+    "novacron_vm_takeover_timestamp_seconds",
+    "When a VM last failed over from a lost node.",
+    ("vm",),
+)
+_copied = Gauge(
+    "novacron_vm_replica_timestamp_seconds",
+    "The point in time of a VM's replica; 0 until the first copy is complete.",
+    ("vm",),
+)
+_interval = Gauge(
+    "novacron_vm_replica_interval_seconds", "Configured replication interval of a VM.", ("vm",)
+)
+_size = Gauge("novacron_pool_size_bytes", "Size of a pool's file system.", ("pool",))
+_free = Gauge("novacron_pool_free_bytes", "Free space in a pool.", ("pool",))
+
+
+class FaultMetrics:
+    def __init__(
+        self,
+        events: Events,
+        pools: Pools,
+        inventory: Inventory,
+        tasks: Tasks,
+        power: Power,
+        fence: Fence,
+    ) -> None:
+        self._events = events
+        self._pools = pools
+        self._inventory = inventory
+        self._tasks = tasks
+        self._power = power
+        self._fence = fence
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            for pool in self._pools.all():
+                nursery.start_soon(self._poll_pool_space, pool)
+            while True:
+                position = self._events.number - 1
+                self._update()
+                await self._events.read(position, SAMPLE_INTERVAL_SECONDS, "vm")
+                await trio.sleep(MIN_UPDATE_INTERVAL_SECONDS)
+
+    def _update(self) -> None:
+        for gauge in (_down, _crashed, _taken, _copied, _interval):
+            gauge.values.clear()
+        busy = self._tasks.all_busy()
+        for id, vm in self._inventory.vms.items():
+            name, guest = vm.name, self._power.guests.get(id)
+            # A VM that an operator paused has no reason set.
+            halted = guest is None or (guest.state != "running" and guest.why)
+            if vm.wanted == "running" and halted and id not in busy:
+                _down.set(1, name)
+            if id in self._power.crashed_at:
+                _crashed.set(self._power.crashed_at[id], name)
+            if taken := vm.last_takeover():
+                _taken.set(taken.at, name)
+            if replica := self._fence.replica(vm):
+                _copied.set(replica["copied_at"] or 0, name)
+                _interval.set(vm.replicate_seconds, name)
+
+    async def _poll_pool_space(self, pool: Pool) -> None:
+        while True:
+            with contextlib.suppress(NovaCronError):
+                space = await self._pools.space(pool)
+                _size.set(space.size_bytes, pool.name)
+                _free.set(space.free_bytes, pool.name)
+            await trio.sleep(SAMPLE_INTERVAL_SECONDS)

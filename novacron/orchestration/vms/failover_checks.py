@@ -1,0 +1,66 @@
+"""Checks whether a VM can fail over to another node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+
+from novacron.vm.errors import VmConflictError
+from novacron.vm.spec import Image, Vm
+from novacron.vm.storage.pools import Pool
+from novacron.vm.storage.volumes import volumes_of
+
+
+def failover_blocker(vm: Vm, images: Mapping[str, Image], pools: Iterable[Pool]) -> str:
+    """Return why no other node could start *vm*, or an empty string. *images* is keyed by id."""
+    if vm.replicate_seconds:
+        return ""
+    shared = {pool.name for pool in pools if pool.shared}
+    for disk in vm.disks:
+        if disk.pool not in shared:
+            return f"disk {disk.name} is in pool {disk.pool}, which is not shared"
+    for pool in sorted({vm.pool} | {layer.pool for layer in volumes_of(vm)}):
+        if pool not in shared:
+            return f"the VM has files in pool {pool}, which is not shared"
+    for part, id in (("kernel", vm.kernel), ("initrd", vm.initrd)):
+        image = images.get(id) if id else None
+        if image is not None and image.pool not in shared:
+            return f"the VM's {part} is in pool {image.pool}, which is not shared"
+    return ""
+
+
+def fencing_gaps(hypervisor: str) -> list[str]:
+    """List the cases in which fencing cannot stop a failed-over VM from running or writing here.
+
+    *hypervisor* is what this host itself runs on; ``none`` means bare metal.
+    """
+    found = [
+        "a freeze of both node and launcher while the VM keeps running",
+        "writes that take more than 3 s to reach a shared pool",
+    ]
+    if hypervisor != "none":
+        found.append(f"a pause of this host, which is itself a VM ({hypervisor})")
+    return found
+
+
+def check_replicable(vm: Vm, pools: Iterable[Pool]) -> None:
+    """Raise VmConflictError if *vm* is replicated but has files in a shared pool."""
+    used = {vm.pool} | {layer.pool for layer in volumes_of(vm)}
+    for pool in pools:
+        if vm.replicate_seconds and pool.shared and pool.name in used:
+            raise VmConflictError(
+                f"{vm.name} cannot have both a replica and files in pool {pool.name}",
+                why="the pool is shared, so after a node failure its files would be newer than the replica",
+                remedy="use only shared pools, which need no --replicate, or only local pools",
+            )
+
+
+def check_can_fail_over(vm: Vm, images: Mapping[str, Image], pools: Sequence[Pool]) -> None:
+    """Raise VmConflictError if *vm* has fail-over enabled but could not fail over."""
+    check_replicable(vm, pools)
+    if vm.on_node_loss == "restart" and (why := failover_blocker(vm, images, pools)):
+        raise VmConflictError(
+            f"{vm.name} cannot restart on another node",
+            why=why,
+            remedy="replicate the VM's disks with --replicate 5m, or use only pools that every node mounts and list them in vm.shared_pools; `novacron pool` shows which are shared",
+            key="vm.shared_pools",
+        )

@@ -1,0 +1,331 @@
+"""Overlays of VM disks: created for snapshots and copies, and merged when unneeded."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
+from typing import Final, TypeVar
+
+import trio
+
+from novacron.orchestration.vms.inventory import Inventory
+from novacron.orchestration.vms.power import Power, check_not_handed_over
+from novacron.record import Record
+from novacron.tasks.queue import TaskContext, Tasks
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.vm.devices.registry import drive_of, writable_disks
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmError, VmUnresponsiveError
+from novacron.vm.hypervisor import START_TIMEOUT_SECONDS, Hypervisor
+from novacron.vm.live import overlays
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.spec import Disk, Hardware, Vm
+from novacron.vm.storage.driver import OverlaySwitch
+from novacron.vm.storage.drivers import driver_for
+from novacron.vm.storage.pools import Pools, PoolUnavailableError
+from novacron.vm.storage.volumes import Volume, new_name, volumes_of
+
+log = logging.getLogger("novacron.vms")
+
+HardwareOrVm = TypeVar("HardwareOrVm", bound=Hardware)
+
+MAX_SNAPSHOTS: Final = 250
+"""Per VM. The drivers allow longer chains, leaving room for the trash, exports and clones."""
+EXIT_SECONDS: Final = 5.0
+"""How long a QEMU that has closed its monitor may take to exit."""
+FIRST_RETRY_SECONDS: Final = 5.0
+MAX_RETRY_SECONDS: Final = 900.0
+
+
+class MergeOverlays(TaskArguments):
+    KIND = "vm.merge"
+    id: str
+    gone: tuple[tuple[str, str], ...] = ()
+    """Pool and name of the volumes whose content may be deleted."""
+
+
+class DiscardOverlays(UndoStep):
+    KIND = "merge_layers"
+    id: str
+    gone: tuple[tuple[str, str], ...] = ()
+
+
+class _Retry(Record):
+    due: float
+    delay_seconds: float
+    discarded: frozenset[Volume]
+
+
+class Overlays:
+    """Creates and merges the disk overlays of this node's VMs. Callers hold the VM in a task."""
+
+    def __init__(
+        self,
+        inventory: Inventory,
+        pools: Pools,
+        hypervisor: Hypervisor,
+        power: Power,
+        tasks: Tasks,
+    ) -> None:
+        self._inventory = inventory
+        self._pools = pools
+        self._hypervisor = hypervisor
+        self._power = power
+        self._tasks = tasks
+        self._retries: dict[str, _Retry] = {}
+        tasks.register(MergeOverlays, self._merge, despite_rollback=True)
+        tasks.register_undo(DiscardOverlays, self._discard)
+
+    async def reconciled_guest(self, id: str) -> Guest | None:
+        """Return the VM's guest after cleaning up any interrupted task, or None if not running."""
+        guest = self._power.guests.get(id)
+        if guest is None:
+            return None
+        try:
+            await guest.wait_connected(START_TIMEOUT_SECONDS)
+            # Before the guest resumes: it must not write to a volume that the record does not name.
+            disks = writable_disks(self._inventory.find_vm(id))
+            for pool in {disk.pool for disk in disks}:
+                written = [disk.file for disk in disks if disk.pool == pool]
+                owner = _VolumeOwner(self._inventory, id, pool, guest)
+                await driver_for(self._pools, pool).reconcile(id, owner, written)
+            await overlays.recover_guest(guest)
+        except VmUnresponsiveError:
+            if not await _has_exited(guest):
+                raise
+            return None
+        return guest
+
+    # --- Creating --------------------------------------------------------------------------------
+
+    def check_snapshot_limit(self, vm: Vm) -> None:
+        """Raise VmConflictError if *vm* has reached the snapshot limit."""
+        if (count := len(vm.visible_snapshots())) >= MAX_SNAPSHOTS:
+            raise VmConflictError(
+                f"cannot create another snapshot of {vm.name}",
+                why=f"the VM has {count} snapshots, and the limit is {MAX_SNAPSHOTS}",
+                remedy=f"delete one: novacron vm snapshots {vm.name} --delete NAME",
+            )
+
+    async def name_overlays(self, vm: Vm, disks: Iterable[Disk]) -> list[Disk]:
+        """Return *disks* with a new overlay file name for each writable disk."""
+        return [
+            disk.model_copy(update={"file": new_name(vm.id, disk.name)})
+            if drive_of(disk).writable
+            else disk
+            for disk in disks
+        ]
+
+    async def create(self, disks: Iterable[Disk], overlays: Iterable[Disk]) -> None:
+        """Create the volumes of *overlays*, each backed by the volume of its disk."""
+        for disk, overlay in zip(disks, overlays, strict=True):
+            if drive_of(disk).writable:
+                await driver_for(self._pools, disk.pool).create_overlay(overlay.file, disk.file)
+
+    async def prepare(self, task: TaskContext, vm: Vm) -> list[OverlaySwitch]:
+        """Create an empty overlay for each disk and save it in the VM's record.
+
+        Pass the result to :func:`overlays.switch_overlays` to switch a running guest. The record comes
+        first: an empty overlay reads as its backing volume, so no write is lost whether or not QEMU
+        switched.
+        """
+        overlays = await self.name_overlays(vm, vm.disks)
+        pairs = [pair for pair in zip(vm.disks, overlays, strict=True) if pair[0].kind == "disk"]
+        created = tuple((overlay.pool, overlay.file) for _, overlay in pairs)
+        await task.record_undo(DiscardOverlays(id=vm.id, gone=created))
+        await self.create(vm.disks, overlays)
+        names = {Volume(disk.pool, disk.file): overlay.file for disk, overlay in pairs}
+        await self._inventory.modify(vm.id, lambda now: _with_disk_volumes(now, names))
+        switches = [
+            OverlaySwitch(driver_for(self._pools, disk.pool), disk.file, overlay.file)
+            for disk, overlay in pairs
+        ]
+        if (guest := self._power.guests.get(vm.id)) is not None:
+            for driver, current, overlay in switches:
+                await driver.prepare(current, guest)
+                await self._hypervisor.grant_volume_access(driver.pool.name, overlay)
+        return switches
+
+    async def _discard(self, step: DiscardOverlays) -> None:
+        """Delete a failed task's overlays; those already written to are merged by a new task."""
+        await self._merge_unneeded(
+            step.id, {Volume(*one) for one in step.gone}, None, delete_only=True
+        )
+        if (vm := self._inventory.vms.get(step.id)) is not None:
+            await self.merge_if_needed(vm)
+
+    # --- Merging ---------------------------------------------------------------------------------
+
+    async def merge_if_needed(self, vm: Vm) -> None:
+        if await self._has_unmerged(vm):
+            await self.merge_later(vm, ())
+
+    async def merge_later(self, vm: Vm, discarded: Iterable[tuple[str, str]]) -> None:
+        """Queue a task that runs :meth:`consolidate` after the task that holds *vm*."""
+        arguments = MergeOverlays(id=vm.id, gone=tuple((pool, name) for pool, name in discarded))
+        await self._tasks.enqueue(arguments, vm.name, holds=[vm.id], resumes=True)
+
+    async def _merge(self, task: TaskContext, arguments: MergeOverlays) -> None:
+        postponed = await self.consolidate(arguments.id, arguments.gone, task)
+        await task.commit(result={"merge_postponed": postponed} if postponed else None)
+
+    async def consolidate(
+        self, id: str, discarded: Iterable[Sequence[str]] = (), task: TaskContext | None = None
+    ) -> str:
+        """Delete unreferenced *discarded* volumes (pool, name) and merge all unneeded overlays.
+
+        Safe to interrupt at any point. Returns why a merge was postponed (it is retried
+        automatically), or an empty string.
+        """
+        earlier = self._retries.get(id, _Retry(0.0, FIRST_RETRY_SECONDS / 2, frozenset()))
+        volumes = earlier.discarded | {Volume(*one) for one in discarded}
+        delay_seconds = min(2 * earlier.delay_seconds, MAX_RETRY_SECONDS)
+        try:
+            await self._merge_unneeded(id, volumes, task)
+        except BaseException as exc:
+            self._retries[id] = _Retry(trio.current_time() + delay_seconds, delay_seconds, volumes)
+            if not isinstance(exc, VmCapacityError | VmConflictError | PoolUnavailableError):
+                raise
+            log.warning("overlay merge postponed: %s: %s", exc.what, exc.why, extra={"vm": id})
+            # Resume a guest that was paused for the merge.
+            await self.reconciled_guest(id)
+            return f"{exc.what}: {exc.why}"
+        self._retries.pop(id, None)
+        return ""
+
+    async def _merge_unneeded(
+        self,
+        id: str,
+        discarded: Collection[Volume],
+        task: TaskContext | None,
+        *,
+        delete_only: bool = False,
+    ) -> None:
+        def report(part: float) -> None:
+            if task is not None:
+                task.progress("merging overlays", round(part * 100), 100, "")
+
+        while (vm := self._inventory.vms.get(id)) is not None:
+            # If another node may be running the VM, this record may be out of date.
+            check_not_handed_over(vm)
+            guest = await self.reconciled_guest(id)
+            # An export reads its snapshot without holding the VM; deleting that snapshot merges.
+            delete_only = delete_only or _is_being_exported(vm)
+            refusals: list[VmError] = []
+            try:
+                for pool in sorted({one.pool for one in (*volumes_of(vm), *discarded)}):
+                    names = [one.name for one in discarded if one.pool == pool]
+                    owner = _VolumeOwner(self._inventory, id, pool, guest)
+                    try:
+                        await driver_for(self._pools, pool).merge_unneeded(
+                            id, owner, names, report, delete_only=delete_only
+                        )
+                    except (VmCapacityError, PoolUnavailableError) as exc:
+                        # The other pools' chains do not depend on this one.
+                        refusals.append(exc)
+            except VmUnresponsiveError:
+                if guest is None or not await _has_exited(guest):
+                    raise
+                continue  # without QEMU
+            except VmError:
+                await self.reconciled_guest(id)
+                raise
+            if refusals:
+                raise refusals[0]
+            return
+
+    async def retry_merges(self) -> None:
+        """Retry postponed overlay merges forever, including those of an earlier run of the node."""
+        for id in self._inventory.vms:
+            self._retries.setdefault(id, _Retry(0.0, FIRST_RETRY_SECONDS, frozenset()))
+        while True:
+            await trio.sleep(FIRST_RETRY_SECONDS)
+            for id, retry in list(self._retries.items()):
+                if retry.due <= trio.current_time():
+                    await self._retry(id, retry)
+
+    async def _retry(self, id: str, retry: _Retry) -> None:
+        vm = self._inventory.vms.get(id)
+        if vm is None:
+            self._retries.pop(id, None)
+            return
+        if self._tasks.busy(id) or _is_being_exported(vm):
+            return
+        if self._pools.absence_error({one.pool for one in volumes_of(vm)}):
+            return
+        # In case the task is refused before it runs.
+        self._retries[id] = retry._replace(due=trio.current_time() + MAX_RETRY_SECONDS)
+        try:
+            if retry.discarded or await self._has_unmerged(vm):
+                await self.merge_later(vm, ())
+            else:
+                self._retries.pop(id, None)
+        except (VmError, OSError) as exc:
+            log.warning("cannot check for unmerged overlays: %s", exc, extra={"vm": vm.name})
+
+    async def _has_unmerged(self, vm: Vm) -> bool:
+        volumes = volumes_of(vm)
+        for pool in {one.pool for one in volumes}:
+            needed = [one.name for one in volumes if one.pool == pool]
+            if await driver_for(self._pools, pool).has_unmerged(vm.id, needed):
+                return True
+        return False
+
+
+class _VolumeOwner:
+    """The interface through which a pool's storage driver accesses a VM."""
+
+    def __init__(self, inventory: Inventory, id: str, pool: str, guest: Guest | None) -> None:
+        self._inventory = inventory
+        self._id = id
+        self._pool = pool
+        self.guest = guest
+
+    def needed(self) -> set[str]:
+        volumes = volumes_of(self._inventory.find_vm(self._id))
+        return {one.name for one in volumes if one.pool == self._pool}
+
+    async def rename(self, old: str, new: str) -> None:
+        await self._inventory.modify(
+            self._id, lambda vm: _with_volume_renamed(vm, Volume(self._pool, old), new)
+        )
+
+    @contextlib.asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        assert self.guest is not None
+        held = await overlays.mark_paused(self.guest)
+        if held:
+            await self.guest.execute("stop", within=overlays.IO_TIMEOUT_SECONDS)
+        yield
+        if held:
+            await overlays.recover_guest(self.guest)
+
+
+def _is_being_exported(vm: Vm) -> bool:
+    return any(snapshot.temporary for snapshot in vm.snapshots)
+
+
+def _with_disk_volumes(hardware: HardwareOrVm, names: Mapping[Volume, str]) -> HardwareOrVm:
+    disks = tuple(
+        disk.model_copy(update={"file": names.get(Volume(disk.pool, disk.file), disk.file)})
+        for disk in hardware.disks
+    )
+    return hardware.model_copy(update={"disks": disks})
+
+
+def _with_volume_renamed(vm: Vm, old: Volume, new: str) -> Vm:
+    snapshots = []
+    for snapshot in vm.snapshots:
+        pools = {disk.id: disk.pool for disk in (snapshot.hardware or vm).disks}
+        disks = {
+            id: new if (pools.get(id), name) == old else name for id, name in snapshot.disks.items()
+        }
+        hardware = snapshot.hardware and _with_disk_volumes(snapshot.hardware, {old: new})
+        snapshots.append(snapshot.model_copy(update={"disks": disks, "hardware": hardware}))
+    return _with_disk_volumes(vm, {old: new}).model_copy(update={"snapshots": tuple(snapshots)})
+
+
+async def _has_exited(guest: Guest) -> bool:
+    with trio.move_on_after(EXIT_SECONDS):
+        await guest.settled.wait()
+    return guest.settled.is_set()

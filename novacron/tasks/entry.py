@@ -1,0 +1,52 @@
+"""A task in memory: its stored record plus runtime state."""
+
+from __future__ import annotations
+
+import time
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.tasks.progress import Progress, SpeedEstimator
+from novacron.tasks.record import Task
+from novacron.tasks.trace import TaskTrace
+
+
+class Entry:
+    __slots__ = (
+        "cancel_requested",
+        "changed",
+        "pace",
+        "progress",
+        "published_at",
+        "retrying_rollback",
+        "rollback_lock",
+        "scope",
+        "task",
+        "trace",
+        "version",
+    )
+
+    def __init__(self, task: Task) -> None:
+        self.task = task
+        self.trace = TaskTrace(task)
+        self.version = 1
+        self.progress = Progress()
+        self.pace = SpeedEstimator()
+        self.published_at = 0.0
+        self.changed = trio.Event()
+        self.scope: trio.CancelScope | None = None
+        self.cancel_requested = False
+        self.rollback_lock = trio.Lock()
+        self.retrying_rollback = False
+        """Whether the finished task holds its resources again to retry its rollback."""
+
+    @classmethod
+    def restored(cls, task: Task) -> Entry:
+        """Load a stored task; its age in milliseconds exceeds any version that clients saw."""
+        entry = cls(task)
+        entry.version += max(0, int((time.time() - task.created_at) * 1000))
+        return entry
+
+    def view(self) -> JsonObject:
+        return self.task.view() | {"version": self.version, "progress": self.progress._asdict()}

@@ -1,0 +1,98 @@
+"""The numbered feed of events on this node; a reader asks for the events after a number."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Mapping
+from itertools import islice
+from typing import Any
+
+import trio
+
+from novacron.component import JsonObject
+from novacron.record import Record
+
+MAX_EVENTS = 2048
+
+
+class Event(Record):
+    number: int
+    time: float
+    kind: str
+    """vm, image, task or node."""
+    subject: str
+    """The id of what changed."""
+    name: str
+    data: Mapping[str, Any]
+
+
+class Events:
+    """A bounded event feed. Numbering starts from the clock, so readers can detect a restart."""
+
+    def __init__(self) -> None:
+        self._buffer: deque[Event] = deque(maxlen=MAX_EVENTS)
+        self._first = self._next = int(time.time() * 1000)
+        self._changed = trio.Event()
+
+    @property
+    def number(self) -> int:
+        """The number of the next event; it changes whenever anything is published."""
+        return self._next
+
+    def publish(self, kind: str, subject: str, name: str, **data: Any) -> None:
+        self._buffer.append(Event(self._next, time.time(), kind, subject, name, data))
+        self._next += 1
+        self._changed.set()
+        self._changed = trio.Event()
+
+    async def read(
+        self,
+        after: int | None = None,
+        wait: float = 0.0,
+        kind: str | None = None,
+        name: str | None = None,
+    ) -> JsonObject:
+        """Return the events after number *after*, waiting up to *wait* seconds for the first.
+
+        None means only future events, and 0 all since the node started. Does not wait if any were
+        lost.
+        """
+        position = self._next - 1 if after is None else after
+        with trio.move_on_after(wait):
+            while not (self.since(position, kind, name) or self.missed(position)):
+                await self._changed.wait()
+        return {
+            "events": [event._asdict() for event in self.since(position, kind, name)],
+            "next": self._next - 1,
+            "lost": self.missed(position),
+        }
+
+    async def wait_after(self, position: int) -> None:
+        """Wait until there is an event after number *position*."""
+        while self._next - 1 <= position:
+            await self._changed.wait()
+
+    def lost(self, position: int) -> bool:
+        """Return whether events after *position* were dropped, or it is from another run."""
+        return not 0 <= self._next - 1 - position <= len(self._buffer)
+
+    def missed(self, after: int) -> bool:
+        """Return whether an API client has missed events; 0 means the start of this run."""
+        return self.lost(after or self._first - 1)
+
+    def subjects_since(self, position: int, kind: str) -> set[str] | None:
+        """Return the ids of what changed after *position*, or None if events were lost."""
+        if self.lost(position):
+            return None
+        return {event.subject for event in self.since(position, kind, None)}
+
+    def since(self, position: int, kind: str | None, name: str | None) -> list[Event]:
+        """Return the events after *position*, filtered by comma-separated kinds and name or id."""
+        newest = islice(reversed(self._buffer), max(0, self._next - 1 - position))
+        return [
+            event
+            for event in newest
+            if (kind is None or event.kind in kind.split(","))
+            and (name is None or name.lower() in (event.name.lower(), event.subject))
+        ][::-1]

@@ -1,0 +1,579 @@
+"""A durable queue for operations that outlast a request or must not be left half done.
+
+A task runs at least once. Before each lasting effect it records an undo step; the steps are dropped
+in the transaction that stores its result. A failed, cancelled or interrupted task is rolled back
+and can be retried from the start. A failed rollback is shown on its VM and retried before that VM's
+next task.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from itertools import islice
+from typing import Any, TypeVar
+
+import trio
+
+from novacron import spans
+from novacron.component import JsonObject
+from novacron.config.schema import OrchestrationSettings
+from novacron.database.host_records import Change, HostRecords, Put, Remove
+from novacron.errors import DatabaseError, NovaCronError
+from novacron.tasks.entry import Entry
+from novacron.tasks.events import Events
+from novacron.tasks.progress import Progress, Speed
+from novacron.tasks.record import Task, TaskArguments, Undo, UndoStep
+from novacron.tasks.references import find, matching_ids
+from novacron.tasks.rollback import Rollbacks, Trashed, blocked_error, with_trashed
+from novacron.tasks.stored_records import UnreadableRecord, load_records
+from novacron.vm.errors import VmConflictError
+
+__all__ = ["ENDED", "Task", "TaskContext", "Tasks"]
+
+log = logging.getLogger("novacron.tasks")
+
+ENDED = frozenset({"done", "failed", "cancelled"})
+PROGRESS_INTERVAL_SECONDS = 0.2
+ROLLBACK_RETRY_SECONDS = 5.0
+RETRY_DELAY_SECONDS = 2.0
+"""The delay before the second attempt; doubles each time."""
+
+
+class TaskContext:
+    """A handler's interface to one attempt of a task."""
+
+    def __init__(self, tasks: Tasks, entry: Entry) -> None:
+        self._tasks = tasks
+        self._entry = entry
+
+    @property
+    def task(self) -> Task:
+        return self._entry.task
+
+    @property
+    def cancelled(self) -> bool:
+        """Whether the task was cancelled on request, rather than by the node stopping."""
+        return self._entry.cancel_requested
+
+    def progress(
+        self,
+        text: str = "",
+        done: int = 0,
+        total: int = 0,
+        unit: str = "",
+        speed: Speed | None = None,
+    ) -> None:
+        """Report the task's progress; cheap to call often. *speed* overrides the estimate."""
+        if speed is None:
+            speed = self._entry.pace.update(trio.current_time(), text, done, total)
+        self._tasks._set_progress(self._entry, Progress(done, total, unit, text, *speed))
+
+    async def record_undo(self, step: UndoStep, *changes: Change) -> None:
+        """Store an undo step before causing its effect, in one transaction with *changes*."""
+        stored = Undo(kind=step.KIND, arguments=step.model_dump(mode="json"))
+        task = self.task.model_copy(update={"undo": (*self.task.undo, stored)})
+        await self._tasks._save(self._entry, task, changes)
+
+    async def commit(self, *changes: Change, result: Mapping[str, Any] | None = None) -> None:
+        """Atomically apply *changes*, mark the task done and discard its undo steps."""
+        await self._tasks._finish(self._entry, "done", changes, result=result or {})
+
+
+Arguments = TypeVar("Arguments", bound=TaskArguments)
+Step = TypeVar("Step", bound=UndoStep)
+Handler = Callable[[TaskContext], Awaitable[None]]
+BeforeTask = Callable[[Task], Awaitable[None]]
+"""Awaited before each attempt, which fails if it does."""
+
+
+class Tasks:
+    """This node's durable task queue."""
+
+    def __init__(
+        self, records: HostRecords, events: Events, settings: OrchestrationSettings
+    ) -> None:
+        self._records = records
+        self._events = events
+        self._settings = settings
+        self._entries: dict[str, Entry] = {}
+        self._unfinished: dict[str, Entry] = {}
+        """Tasks that are waiting, running or pending rollback, oldest first."""
+        self._handlers: dict[str, Handler] = {}
+        self._rollbacks = Rollbacks(self._save)
+        self._held: set[str] = set()
+        self._idle: set[str] = set()
+        self._despite_rollback: set[str] = set()
+        self.unreadable: Sequence[UnreadableRecord] = ()
+        self._running = 0
+        self._nursery: trio.Nursery | None = None
+        self._before: BeforeTask | None = None
+
+    def register(
+        self,
+        kind: type[Arguments],
+        handler: Callable[[TaskContext, Arguments], Awaitable[None]],
+        *,
+        idle: bool = False,
+        despite_rollback: bool = False,
+    ) -> None:
+        """Register *handler* for tasks of *kind*; it must end with :meth:`TaskContext.commit`.
+
+        Args:
+          idle: The task only waits for other tasks, and counts against no limit.
+          despite_rollback: The task runs even if an earlier rollback fails again, as a stop must.
+        """
+
+        async def run(context: TaskContext) -> None:
+            await handler(context, kind.model_validate(context.task.arguments))
+
+        self._handlers[kind.KIND] = run
+        if idle:
+            self._idle.add(kind.KIND)
+        if despite_rollback:
+            self._despite_rollback.add(kind.KIND)
+
+    def register_undo(
+        self,
+        kind: type[Step],
+        handler: Callable[[Step], Awaitable[Trashed]],
+        *,
+        safe_later: bool = False,
+    ) -> None:
+        """Register *handler* to roll back undo steps of *kind*.
+
+        It may be called twice, before the effect happened or long after the task, so it must check
+        that the VM is unchanged. *safe_later*: that check also holds for steps stored by release
+        ca96932b, which reused file names; other steps of that release's finished tasks are dropped.
+        """
+
+        async def run(**arguments: Any) -> Trashed:
+            return await handler(kind.model_validate(arguments))
+
+        self._rollbacks.register(kind.KIND, run, safe_later=safe_later)
+
+    async def enqueue(
+        self,
+        arguments: TaskArguments,
+        subject: str,
+        *,
+        caller: str = "",
+        holds: Sequence[str] = (),
+        attempts: int = 1,
+        resumes: bool = False,
+        overtakes: bool = False,
+        deadline_seconds: float | None = None,
+    ) -> Task:
+        """Store a new task and start it once its resources are free. Raises DatabaseError."""
+        task = Task(
+            kind=arguments.KIND,
+            subject=subject,
+            arguments=arguments.model_dump(mode="json"),
+            holds=tuple(holds),
+            caller=caller,
+            most_attempts=attempts,
+            resumes=resumes,
+            overtakes=overtakes,
+            deadline=deadline_seconds,
+        )
+        entry = Entry(task)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        # A task that is stored but unknown here would run unexpectedly after the next restart.
+        with trio.CancelScope(shield=True):
+            await self._records.apply(self._to_record(task))
+        self._entries[task.id] = self._unfinished[task.id] = entry
+        self._publish(entry)
+        self._start_waiting()
+        return task
+
+    def active(self, id: str) -> Sequence[Task]:
+        """Return the waiting and running tasks that hold the VM or image *id*, oldest first."""
+        return [task for task in self.unfinished() if task.state not in ENDED and id in task.holds]
+
+    def holds(self, task_id: str) -> Sequence[str]:
+        """Return the ids of the resources that a task holds or held."""
+        return self._entries[task_id].task.holds if task_id in self._entries else ()
+
+    def unfinished(self) -> Sequence[Task]:
+        """Return the tasks that are waiting, running or pending rollback."""
+        return [entry.task for entry in self._unfinished.values()]
+
+    def pending_rollback(self, id: str) -> Task | None:
+        """Return the task whose rollback is still pending on the VM or image *id*, if any."""
+        tasks = self.unfinished()
+        return next((task for task in tasks if task.rollback_error and id in task.holds), None)
+
+    async def open(self) -> None:
+        """Load the stored tasks. :meth:`run` rolls back those that were interrupted."""
+        tasks, self.unreadable = await load_records(self._records, "task", Task, "task")
+        for task in sorted(tasks, key=lambda task: task.created_at):
+            entry = self._entries[task.id] = Entry.restored(task)
+            if task.state not in ENDED or task.undo:
+                self._unfinished[task.id] = entry
+
+    async def rewrite(self, kind: str, change: Callable[[Task], Task]) -> bool:
+        """Apply *change* to the stored tasks of *kind*, and return whether any changed.
+
+        Call before :meth:`run`. After a DatabaseError they are changed only in memory.
+        """
+        changes = []
+        for entry in self._entries.values():
+            if entry.task.kind == kind and (task := change(entry.task)) != entry.task:
+                entry.task = task
+                changes.append(self._to_record(task))
+        if changes:
+            await self._records.apply(*changes)
+        return bool(changes)
+
+    async def run(
+        self,
+        nursery: trio.Nursery,
+        before: BeforeTask | None = None,
+        undo: BeforeTask | None = None,
+    ) -> None:
+        """Roll back interrupted tasks, then start waiting ones. *undo* precedes each undo step."""
+        self._before, self._rollbacks.before_step = before, undo
+        for entry in list(self._entries.values()):
+            if entry.task.state in ENDED:
+                await self._rollbacks.drop_stale_steps(entry)
+            await self._rollbacks.run(entry)
+            task = entry.task
+            if task.state == "running":
+                if task.resumes:
+                    await self._save(entry, task.model_copy(update={"state": "waiting"}))
+                    continue
+                error = {
+                    "what": f"{task.kind} of {task.subject} was interrupted",
+                    "why": "the node stopped while the task was running; "
+                    + ("the rollback is pending" if task.undo else "the task was rolled back"),
+                    "remedy": "run the operation again",
+                    "code": "task.cut_off",
+                }
+                await self._finish(entry, "failed", (), error=error)
+        self._nursery = nursery
+        nursery.start_soon(self._retry_rollbacks)
+        self._start_waiting()
+
+    def close(self) -> None:
+        """Stop starting tasks. Running ones are rolled back when the node next starts."""
+        self._nursery = None
+
+    # --- Queries---------------------------------------------------------------------------------
+
+    def list(self, state: str = "all") -> Sequence[JsonObject]:
+        """List tasks, newest first."""
+        return [
+            entry.view()
+            for entry in reversed(self._entries.values())
+            if state == "all" or (entry.task.state in ENDED) == (state == "ended")
+        ]
+
+    def view(self, reference: str) -> JsonObject:
+        """Return a task as JSON. Raises VmNotFoundError."""
+        return self._find(reference).view()
+
+    async def watch(
+        self, reference: str, version: int = 0, wait_seconds: float = 0.0
+    ) -> JsonObject:
+        """Return the task once its version exceeds *version*, or after *wait_seconds*."""
+        entry = self._find(reference)
+        with trio.move_on_after(wait_seconds):
+            while entry.version <= version and entry.task.state not in ENDED:
+                await entry.changed.wait()
+        return entry.view()
+
+    async def wait_ended(self, id: str) -> Task:
+        """Wait until a task has ended, and return it."""
+        entry = self._entries[id]
+        while entry.task.state not in ENDED:
+            await entry.changed.wait()
+        return entry.task
+
+    async def cancel(self, reference: str) -> JsonObject:
+        """Cancel a task and wait for its rollback, or abandon an ended task's failing rollback.
+
+        Raises VmConflictError: the task has already ended.
+        """
+        entry = self._find(reference)
+        if entry.task.state in ENDED and entry.task.rollback_error:
+            await self._rollbacks.abandon(entry)
+            return entry.view()
+        if entry.task.state in ENDED:
+            raise VmConflictError(
+                f"cannot cancel task {entry.task.id[:8]}",
+                why=f"the task's state is already {entry.task.state}",
+            )
+        entry.cancel_requested = True
+        if entry.scope is not None:
+            entry.scope.cancel()
+            await self.wait_ended(entry.task.id)
+        else:
+            with trio.CancelScope(shield=True):
+                await self._finish(entry, "cancelled", ())
+            # It may have blocked later tasks from the resources that it was waiting for.
+            self._start_waiting()
+        return entry.view()
+
+    def busy(self, id: str) -> str:
+        """Return the kind of the task that holds the VM or image *id*, or an empty string."""
+        return next(
+            (
+                entry.task.kind
+                for entry in self._unfinished.values()
+                if (entry.task.state not in ENDED or entry.retrying_rollback)
+                and id in entry.task.holds
+            ),
+            "",
+        )
+
+    def all_busy(self) -> dict[str, str]:
+        """Return the kinds of the active tasks, by the id of the first resource that each holds."""
+        return {
+            id: entry.task.kind
+            for entry in self._unfinished.values()
+            if entry.task.state not in ENDED
+            for id in entry.task.holds[:1]
+        }
+
+    # --- Running ---------------------------------------------------------------------------------
+
+    def _start_waiting(self) -> None:
+        if self._nursery is None:
+            return
+        # First in, first out: a waiting task blocks later ones from the resources it needs.
+        needed = set(self._held)
+        for entry in list(self._unfinished.values()):
+            task = entry.task
+            if task.state != "waiting" or entry.scope is not None or entry.cancel_requested:
+                continue
+            if task.overtakes:
+                entry.scope = trio.CancelScope()
+                spans.context_with(entry.trace.span).run(self._nursery.start_soon, self._run, entry)
+                continue
+            idle = task.kind in self._idle
+            if self._running >= self._settings.parallel_tasks and not idle:
+                continue
+            if needed.isdisjoint(task.holds):
+                self._running += not idle
+                self._held.update(task.holds)
+                entry.scope = trio.CancelScope()
+                spans.context_with(entry.trace.span).run(self._nursery.start_soon, self._run, entry)
+            needed.update(task.holds)
+
+    async def _run(self, entry: Entry) -> None:
+        try:
+            while entry.task.state not in ENDED:
+                await self._attempt(entry)
+        except DatabaseError as exc:
+            # The records cannot be written: the node rolls the task back at its next start.
+            log.error("cannot save task %s: %s", entry.task.id, exc)
+        finally:
+            if not entry.task.overtakes:
+                self._running -= entry.task.kind not in self._idle
+                self._held.difference_update(entry.task.holds)
+            entry.scope = None
+        # Not in `finally`: when the node stops, each task would be cancelled and start the next.
+        self._start_waiting()
+
+    async def _attempt(self, entry: Entry) -> None:
+        task = entry.task
+        scope = entry.scope = trio.CancelScope()
+        if entry.cancel_requested:
+            scope.cancel()
+        if task.deadline is not None:
+            left = task.created_at + task.deadline - time.time()
+            scope.deadline = trio.current_time() + max(0.0, left)
+        error: dict[str, str] | None = None
+        retry = False
+        with scope:
+            now = time.time()
+            changes = {
+                "state": "running",
+                "attempts": task.attempts + 1,
+                "started_at": task.started_at or now,
+            }
+            await self._save(entry, task.model_copy(update=changes))
+            try:
+                handler = self._handlers.get(task.kind)
+                if handler is None:
+                    raise VmConflictError(
+                        f"cannot run {task.kind}",
+                        why="this release does not support that task kind",
+                    )
+                if self._before is not None:
+                    await self._before(entry.task)
+                if not task.overtakes:
+                    await self._finish_rollbacks(entry)
+                await handler(TaskContext(self, entry))
+                return
+            except Exception as exc:
+                cause = _unwrap_group(exc)
+                if isinstance(cause, NovaCronError):
+                    error = _error_to_dict(cause)
+                    retry = cause.retryable and entry.task.attempts < task.most_attempts
+                else:
+                    log.exception("task %s (%s) failed unexpectedly", task.id, task.kind)
+                    error = {
+                        "what": f"{task.kind} of {task.subject} failed unexpectedly",
+                        "why": type(cause).__name__,
+                        "remedy": "see the node's log",
+                        "code": "task.unexpected",
+                    }
+            except BaseExceptionGroup as exc:
+                # After a cancellation, other errors no longer matter.
+                cancelled, _ = exc.split(trio.Cancelled)
+                if cancelled is None:
+                    raise
+                raise cancelled from None
+        if entry.task.state in ENDED:
+            return
+        with trio.CancelScope(shield=True):
+            retry &= await self._rollbacks.run(entry)
+            if error is None:
+                await self._end_cancelled(entry)
+            elif not retry:
+                await self._finish(entry, "failed", (), error=error)
+        if retry:
+            entry.scope = trio.CancelScope()
+            with entry.scope:
+                await trio.sleep(RETRY_DELAY_SECONDS * 2 ** (entry.task.attempts - 1))
+            if entry.cancel_requested:
+                await self._finish(entry, "cancelled", ())
+
+    async def _end_cancelled(self, entry: Entry) -> None:
+        """Finish a task that was cancelled on request or by its deadline, not by a node stop."""
+        task = entry.task
+        if entry.cancel_requested:
+            await self._finish(entry, "cancelled", ())
+        else:
+            error = {
+                "what": f"{task.kind} of {task.subject} timed out",
+                "why": f"the deadline of {task.deadline or 0:g} s was exceeded",
+                "remedy": "",
+                "code": "task.deadline",
+            }
+            await self._finish(entry, "failed", (), error=error)
+
+    # --- Rollbacks that failed -------------------------------------------------------------------
+
+    async def _finish_rollbacks(self, entry: Entry) -> None:
+        """Retry pending rollbacks on the task's resources, newest first. Raises VmConflictError."""
+        task = entry.task
+        for other in reversed(list(self._unfinished.values())):
+            related = other is entry or not set(other.task.holds).isdisjoint(task.holds)
+            if other.task.rollback_error and related:
+                done = await self._rollbacks.run(other)
+                if not done and (other is entry or task.kind not in self._despite_rollback):
+                    raise blocked_error(other.task, task)
+
+    async def _retry_rollbacks(self) -> None:
+        """Periodically retry failed rollbacks: a cause such as an unmounted pool may clear up."""
+        while True:
+            await trio.sleep(ROLLBACK_RETRY_SECONDS)
+            for entry in reversed(list(self._unfinished.values())):
+                task = entry.task
+                if (
+                    task.state in ENDED
+                    and task.rollback_error
+                    and not any(map(self.busy, task.holds))
+                ):
+                    await self._retry_rollback(entry)
+
+    async def _retry_rollback(self, entry: Entry) -> None:
+        holds = entry.task.holds
+        if self._nursery is None or not self._held.isdisjoint(holds):
+            return
+        self._held.update(holds)
+        entry.retrying_rollback = True
+        try:
+            with contextlib.suppress(NovaCronError):  # it stays pending, and shows on its VM
+                if self._before is not None:
+                    await self._before(entry.task)
+                await self._rollbacks.run(entry)
+        finally:
+            entry.retrying_rollback = False
+            self._held.difference_update(holds)
+        self._start_waiting()
+
+    # --- Storage ---------------------------------------------------------------------------------
+
+    def _to_record(self, task: Task) -> Put:
+        return Put("task", task.id, None, task.model_dump_json())
+
+    async def _save(self, entry: Entry, task: Task, changes: Iterable[Change] = ()) -> None:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        # Once a commit is stored, a cancellation must not make the task roll back.
+        with trio.CancelScope(shield=True):
+            await self._records.apply(*changes, self._to_record(task))
+        entry.task = task
+        if task.state in ENDED and not task.undo:
+            self._unfinished.pop(task.id, None)
+        self._publish(entry)
+
+    async def _finish(
+        self,
+        entry: Entry,
+        state: str,
+        changes: Iterable[Change],
+        *,
+        error: dict[str, str] | None = None,
+        result: Mapping[str, Any] | None = None,
+    ) -> None:
+        ended: dict[str, Any] = {
+            "state": state,
+            "finished_at": time.time(),
+            "error": error,
+            "result": with_trashed(result or {}, entry.task.result.get("trash")),
+        }
+        if state == "done":
+            ended["undo"] = ()
+        await self._save(
+            entry, entry.task.model_copy(update=ended), [*changes, *self._prune_history()]
+        )
+        if error is not None:
+            log.warning("%s of %s failed: %s", entry.task.kind, entry.task.subject, error["what"])
+        entry.trace.end(entry.task)
+
+    def _prune_history(self) -> Sequence[Change]:
+        """Drop the oldest ended tasks beyond the history limit, and return the database changes."""
+        ended = (id for id in self._entries if id not in self._unfinished)
+        count = len(self._entries) - len(self._unfinished) - self._settings.keep_tasks + 1
+        surplus = list(islice(ended, max(0, count)))
+        for id in surplus:
+            del self._entries[id]
+        return [Remove("task", id) for id in surplus]
+
+    def _set_progress(self, entry: Entry, progress: Progress) -> None:
+        entry.progress = progress
+        entry.trace.step(progress.text)
+        now = trio.current_time()
+        if now - entry.published_at >= PROGRESS_INTERVAL_SECONDS or progress.done == progress.total:
+            entry.published_at = now
+            self._publish(entry)
+
+    def _publish(self, entry: Entry) -> None:
+        entry.version += 1
+        entry.changed.set()
+        entry.changed = trio.Event()
+        task = entry.task
+        self._events.publish("task", task.id, task.subject, task=task.kind, state=task.state)
+
+    def has(self, reference: str) -> bool:
+        """Return whether *reference* matches a task on this node."""
+        return bool(matching_ids(reference, self._entries))
+
+    def _find(self, reference: str) -> Entry:
+        return find(reference, self._entries, lambda entry: "", "task", "novacron task list")
+
+
+def _error_to_dict(exc: NovaCronError) -> dict[str, str]:
+    return {"what": exc.what, "why": exc.why, "remedy": exc.remedy, "code": exc.code}
+
+
+def _unwrap_group(exc: Exception) -> Exception:
+    """Unwrap the error from the exception groups of a handler's nurseries."""
+    while isinstance(exc, ExceptionGroup) and len(exc.exceptions) == 1:
+        exc = exc.exceptions[0]
+    return exc

@@ -1,0 +1,93 @@
+"""The stored record of a task."""
+
+from __future__ import annotations
+
+import time
+from typing import Any, ClassVar
+
+from pydantic import Field
+
+from novacron.component import JsonObject
+from novacron.tasks.progress import Progress
+from novacron.vm.errors import VmConflictError, VmError
+from novacron.vm.spec import Stored, new_id
+
+
+class TaskArguments(Stored):
+    """The stored arguments of one kind of task. Never rename a field; new ones need a default."""
+
+    KIND: ClassVar[str]
+
+
+class UndoStep(Stored):
+    """How to roll back one effect; stored under the same rules as :class:`TaskArguments`."""
+
+    KIND: ClassVar[str]
+
+
+class Undo(Stored):
+    """The stored form of an :class:`UndoStep`."""
+
+    kind: str
+    arguments: dict[str, Any] = Field(default_factory=dict)
+
+
+class Task(Stored):
+    """The stored record of a task."""
+
+    id: str = Field(default_factory=new_id)
+    kind: str
+    subject: str = ""
+    """Display name of the VM or image."""
+    arguments: dict[str, Any] = Field(default_factory=dict)
+    holds: tuple[str, ...] = ()
+    """Ids of the VMs and images to which the task has exclusive access."""
+    caller: str = ""
+    state: str = "waiting"
+    created_at: float = Field(default_factory=time.time)
+    started_at: float | None = None
+    finished_at: float | None = None
+    deadline: float | None = None
+    """Seconds that all attempts together may take."""
+    attempts: int = 0
+    most_attempts: int = 1
+    resumes: bool = False
+    """Whether the task runs again, instead of failing, after a node stop interrupted it."""
+    overtakes: bool = False
+    """Whether the task runs at once, without waiting for the task that holds its resources."""
+    undo: tuple[Undo, ...] = ()
+    rollback_error: str = ""
+    """Why the last undo step failed; it is retried before the next task on the same resources."""
+    error: dict[str, str] | None = None
+    result: dict[str, Any] = Field(default_factory=dict)
+
+    def view(self) -> JsonObject:
+        """Return the task as the API shows it."""
+        return {
+            "id": self.id,
+            "kind": self.kind,
+            "subject": self.subject,
+            "state": self.state,
+            "version": 0,
+            "progress": Progress()._asdict(),
+            "created_at": self.created_at,
+            "started_at": self.started_at,
+            "finished_at": self.finished_at,
+            "attempts": self.attempts,
+            "caller": self.caller,
+            "error": self.error,
+            "result": self.result,
+        }
+
+
+def check_done(task: Task) -> None:
+    """Raise the task's error, with its original class, if the task failed or was cancelled."""
+    if task.state != "done":
+        error = task.error or {}
+        code = error.get("code")
+        kinds = (kind for kind in VmError.__subclasses__() if kind.code == code)
+        raise next(kinds, VmError if code == "task.unexpected" else VmConflictError)(
+            error.get("what") or f"{task.kind} of {task.subject} was {task.state}",
+            why=error.get("why", ""),
+            remedy=error.get("remedy", ""),
+        )

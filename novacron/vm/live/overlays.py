@@ -1,0 +1,65 @@
+"""Switches a running VM's disks to new overlays, and handles brief pauses.
+
+A pause by the node is marked in the VM's run directory, so that the VM is resumed after a crash.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+
+import trio
+
+from novacron.vm.errors import VmError
+from novacron.vm.qemu.guest import Guest
+from novacron.vm.storage.driver import OverlaySwitch
+
+POLL_SECONDS = 0.05
+IO_TIMEOUT_SECONDS = 60.0
+"""How long QEMU may make no progress during a command that waits for a disk."""
+PAUSE_MARKER = "held"
+
+
+# --- Pausing -----------------------------------------------------------------------------------------
+
+
+async def mark_paused(guest: Guest) -> bool:
+    """Record that the node is about to pause the VM; return False if it is already paused."""
+    if not (await guest.execute("query-status"))["running"]:
+        return False
+    await trio.to_thread.run_sync((guest.directory / PAUSE_MARKER).touch)
+    return True
+
+
+async def recover_guest(guest: Guest) -> None:
+    """Cancel any leftover migration, resume the VM if the node paused it, and reactivate disks."""
+    state = (await guest.execute("query-migrate")).get("status")
+    if state in ("setup", "active", "device", "pre-switchover", "cancelling"):
+        with contextlib.suppress(VmError):
+            await guest.execute("migrate_cancel")
+        while state not in ("cancelled", "completed", "failed"):
+            await trio.sleep(POLL_SECONDS)
+            state = (await guest.execute("query-migrate")).get("status")
+    # QEMU reports the migration's end a moment before it accepts `cont`.
+    while (status := (await guest.execute("query-status"))["status"]) == "finish-migrate":  # noqa: ASYNC110
+        await trio.sleep(POLL_SECONDS / 25)
+    mark = guest.directory / PAUSE_MARKER
+    if await trio.to_thread.run_sync(mark.exists):
+        await guest.execute("cont", within=IO_TIMEOUT_SECONDS)
+        await trio.to_thread.run_sync(lambda: mark.unlink(missing_ok=True))
+    elif status == "postmigrate":
+        await guest.reactivate_disks(IO_TIMEOUT_SECONDS)
+
+
+# --- Overlays ----------------------------------------------------------------------------------------
+
+
+async def switch_overlays(guest: Guest, switches: Sequence[OverlaySwitch]) -> None:
+    """Atomically switch the disks of a running VM to their new overlays."""
+    if not switches:
+        return
+    actions = [
+        await driver.switch_action(guest, current, overlay) for driver, current, overlay in switches
+    ]
+    await guest.execute("transaction", {"actions": actions}, within=IO_TIMEOUT_SECONDS)
+    await guest.refresh_disks()

@@ -1,0 +1,1 @@
+"""Disk images and ISOs: download, validation and storage."""

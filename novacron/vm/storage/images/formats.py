@@ -1,0 +1,290 @@
+"""Detects an image file's format from its content, never its name, and rejects unusable files."""
+
+from __future__ import annotations
+
+import struct
+from pathlib import Path
+from typing import BinaryIO, Literal
+
+from novacron.record import Record
+from novacron.units import GIB, KIB
+from novacron.vm.errors import VmInvalidError
+
+Kind = Literal["disk", "iso", "boot"]
+Format = Literal["qcow2", "raw"]
+
+SECTOR_BYTES = 512
+DATA_FILE_FLAG = 4
+"""One of qcow2's incompatible feature bits."""
+MAX_DISK_BYTES = 64 * 1024 * GIB
+HEAD_BYTES = 64 * KIB + SECTOR_BYTES
+ISO_DESCRIPTOR_OFFSET = 32 * KIB
+ISO_PADDING_BYTES = 150 * 2 * KIB
+"""The padding that some CD writers put after the last file."""
+
+FOREIGN_DISKS = (
+    # offset, magic, description, qemu-img format name
+    (0, b"KDMV", "a VMware disk (VMDK)", "vmdk"),
+    (0, b"COWD", "a VMware disk (VMDK)", "vmdk"),
+    (0, b"# Disk DescriptorFile", "a VMware disk descriptor (VMDK)", "vmdk"),
+    (0x40, b"\x7f\x10\xda\xbe", "a VirtualBox disk (VDI)", "vdi"),
+    (0, b"vhdxfile", "a Hyper-V disk (VHDX)", "vhdx"),
+    (0, b"conectix", "a Hyper-V disk (VHD)", "vpc"),
+    (0, b"QED\0", "a disk in QEMU's old format QED", "qed"),
+    (0, b"WithoutFreeSpace", "a Parallels disk", "parallels"),
+    (0, b"WithouFreSpacExt", "a Parallels disk", "parallels"),
+)
+COMPRESSION_FORMATS = (
+    (b"\x1f\x8b", "gzip", "gunzip"),
+    (b"\xfd7zXZ\0", "xz", "unxz"),
+    (b"\x28\xb5\x2f\xfd", "zstd", "unzstd"),
+    (b"BZh", "bzip2", "bunzip2"),
+    (b"\x04\x22\x4d\x18", "lz4", "unlz4"),
+    (b"PK\x03\x04", "zip", "unzip"),
+    (b"7z\xbc\xaf\x27\x1c", "7-Zip", "7z x"),
+    (b"Rar!", "RAR", "unrar x"),
+)
+FILE_SYSTEMS = (
+    (0x438, b"\x53\xef", "ext4"),
+    (0, b"XFSB", "XFS"),
+    (0x10040, b"_BHRfS_M", "Btrfs"),
+    (512, b"LABELONE", "LVM"),
+    (0, b"LABELONE", "LVM"),
+    (0, b"hsqs", "SquashFS"),
+    (0, b"LUKS\xba\xbe", "LUKS"),
+    (0xFF6, b"SWAPSPACE2", "swap"),
+    (3, b"NTFS    ", "NTFS"),
+    (3, b"EXFAT   ", "exFAT"),
+    (0x36, b"FAT", "FAT"),
+    (0x52, b"FAT32", "FAT"),
+    (0x400, b"\x10\x20\xf5\xf2", "F2FS"),
+)
+
+
+class ImageFormat(Record):
+    kind: Kind
+    format: Format
+    size_bytes: int
+    """The size of the disk in the image."""
+
+
+def detect_format(file: BinaryIO, size: int, name: str, wanted: Kind | None = None) -> ImageFormat:
+    """Detect the format of an image *file* of *size* bytes; *name* appears in errors.
+
+    With *wanted* ``boot`` (kernel or initrd), any content is accepted. With ``disk``, a raw file
+    needs no known signature, since some operating systems have none. Raises VmInvalidError.
+    """
+    if size == 0:
+        raise _import_error(name, "the file is empty", "check the source, then copy the file again")
+    file.seek(0)
+    head = file.read(HEAD_BYTES)
+    if wanted == "boot":
+        _reject_html(head, name)
+        return ImageFormat("boot", "raw", size)
+    if head.startswith(b"QFI\xfb"):
+        found = ImageFormat("disk", "qcow2", _qcow2_size(head, size, name))
+    elif head[ISO_DESCRIPTOR_OFFSET + 1 :][:5] == b"CD001":
+        _check_iso(head, size, name)
+        found = ImageFormat("iso", "raw", size)
+    else:
+        _reject_unsupported(file, head, size, name)
+        _check_raw(file, head, size, name, force=wanted == "disk")
+        found = ImageFormat("disk", "raw", -(-size // SECTOR_BYTES) * SECTOR_BYTES)
+    if wanted not in (None, found.kind):
+        titles = {"iso": "an ISO image", "disk": "a disk image"}
+        raise _import_error(
+            name,
+            f"the file is {titles[found.kind]}, not {titles[str(wanted)]}",
+            f"import it as {found.kind}",
+        )
+    if found.size_bytes > MAX_DISK_BYTES:
+        raise _import_error(
+            name,
+            f"the virtual size of {found.size_bytes} bytes exceeds the limit of {MAX_DISK_BYTES}",
+            "check the source of the file",
+        )
+    return found
+
+
+def _import_error(name: str, why: str, remedy: str) -> VmInvalidError:
+    return VmInvalidError(f"cannot import {name}", why=why, remedy=remedy)
+
+
+def truncated_error(name: str, why: str) -> VmInvalidError:
+    remedy = "copy or download the file again, and verify its SHA-256"
+    return _import_error(name, f"the file is truncated: {why}", remedy)
+
+
+def _qcow2_size(head: bytes, size: int, name: str) -> int:
+    if len(head) < 72:
+        raise truncated_error(name, f"only {size} bytes")
+    fields = struct.unpack(">4xIQIIQIIQQIIQ", head[:72])
+    version, backing, backing_length, cluster_bits, virtual, encryption = fields[:6]
+    l1_offset, refcounts_offset = fields[7:9]
+    again = f"qemu-img convert -O qcow2 {name} standalone.qcow2"
+    if version not in (2, 3):
+        raise _import_error(name, f"unsupported qcow version {version}", f"convert it: {again}")
+    if backing:
+        below = head[backing : backing + min(backing_length, 1023)].decode(errors="replace")
+        raise _import_error(
+            name,
+            f"the image is an overlay of the backing file {below}",
+            f"flatten it on the host that has both files: {again}",
+        )
+    if encryption:
+        raise _import_error(name, "the image is encrypted", "decrypt the image first")
+    features = _incompatible_features(head)
+    if features & DATA_FILE_FLAG:
+        raise _import_error(name, "the image uses an external data file", f"convert it: {again}")
+    if features & 2:
+        raise _import_error(
+            name, "the image is marked corrupt", "copy it again, or run `qemu-img check -r all`"
+        )
+    if not 9 <= cluster_bits <= 21 or features >> 5:
+        raise _import_error(name, "unsupported qcow2 features", f"convert it: {again}")
+    if max(l1_offset, refcounts_offset) >= size:
+        raise truncated_error(name, "the qcow2 tables start beyond the end of the file")
+    return int(virtual)
+
+
+def _incompatible_features(head: bytes) -> int:
+    """Return the incompatible feature bits of a qcow2 header."""
+    version = int.from_bytes(head[4:8], "big")
+    return int.from_bytes(head[72:80], "big") if version == 3 and len(head) >= 80 else 0
+
+
+def has_data_file(path: Path) -> bool:
+    """Return whether the qcow2 file uses an external data file. Blocks."""
+    with open(path, "rb") as file:
+        return bool(_incompatible_features(file.read(80)) & DATA_FILE_FLAG)
+
+
+def _check_iso(head: bytes, size: int, name: str) -> None:
+    blocks = int.from_bytes(head[ISO_DESCRIPTOR_OFFSET + 80 : ISO_DESCRIPTOR_OFFSET + 84], "little")
+    whole = blocks * 2048
+    if whole - ISO_PADDING_BYTES > size:
+        raise truncated_error(name, f"only {size} of {whole} bytes")
+
+
+def _reject_html(head: bytes, name: str) -> None:
+    start = head[:1024].removeprefix(b"\xef\xbb\xbf").lstrip().lower()
+    if start.startswith((b"<!doctype html", b"<html", b"<head", b"<?xml")):
+        raise _import_error(name, "the file is an HTML page", "use the direct link to the image")
+
+
+def _reject_unsupported(file: BinaryIO, head: bytes, size: int, name: str) -> None:
+    _reject_html(head, name)
+    if head[:19] == b"version https://git" or _is_text(head):
+        raise _import_error(
+            name,
+            "the file is text, not an image",
+            "import the image itself"
+            + (" (git lfs pull fetches it)" if b"git-lfs" in head else ""),
+        )
+    for magic, title, command in COMPRESSION_FORMATS:
+        if head.startswith(magic):
+            raise _import_error(
+                name,
+                f"the file is compressed ({title})",
+                f"extract it and import the result: {command} {name}",
+            )
+    if head[257:262] == b"ustar":
+        # The first member, after any extended headers.
+        names = (head[at : at + 100].split(b"\0")[0] for at in range(0, 4096, 512))
+        if any(member.endswith(b".ovf") for member in names):
+            raise _import_error(
+                name,
+                "the file is an OVA appliance",
+                f"extract it and convert its disk: tar xf {name}; "
+                "qemu-img convert -O qcow2 DISK.vmdk disk.qcow2",
+            )
+        raise _import_error(
+            name, "the file is a tar archive", f"extract it and import the result: tar xf {name}"
+        )
+    for offset, magic, title, format in FOREIGN_DISKS:
+        if head[offset : offset + len(magic)] == magic:
+            raise _needs_conversion_error(name, title, format)
+    if size > SECTOR_BYTES:
+        file.seek(size - SECTOR_BYTES)
+        end = file.read(8)
+        if end == b"conectix":
+            raise _needs_conversion_error(name, "a Hyper-V disk (VHD)", "vpc")
+        if end[:4] == b"koly":
+            raise _needs_conversion_error(name, "an Apple disk image (DMG)", "dmg")
+    if head[0x202:0x206] == b"HdrS" or head[:6] in (b"070701", b"070702") or head[:4] == b"\x7fELF":
+        raise _import_error(
+            name,
+            "the file is a Linux kernel or initrd, not a disk",
+            "create a VM with --kernel FILE and --initrd FILE",
+        )
+
+
+def _needs_conversion_error(name: str, title: str, format: str) -> VmInvalidError:
+    return _import_error(
+        name,
+        f"the file is {title}",
+        f"convert it: qemu-img convert -f {format} -O qcow2 {name} disk.qcow2",
+    )
+
+
+def _is_text(head: bytes) -> bool:
+    start = head[:4096]
+    if start[:2] in (b"\xff\xfe", b"\xfe\xff"):
+        return True
+    if any(byte < 32 and byte not in b"\t\n\r\f\x1b" for byte in start):
+        return False
+    try:
+        start.decode()
+    except UnicodeDecodeError as exc:
+        return exc.start > len(start) - 4  # a truncated multi-byte character
+    return True
+
+
+def _check_raw(file: BinaryIO, head: bytes, size: int, name: str, *, force: bool) -> None:
+    """Raise VmInvalidError if a raw file is truncated or does not look like a disk."""
+    recognized = False
+    # A file system's boot sector has the same signature, but text in place of partitions.
+    if head[510:512] == b"\x55\xaa" and b"FAT" not in head[:0x55] and head[3:7] != b"NTFS":
+        for index in range(4):
+            entry = head[446 + 16 * index : 462 + 16 * index]
+            kind, start, sectors = entry[4], *struct.unpack("<II", entry[8:16])
+            if kind == 0 or entry[0] not in (0, 0x80):
+                continue
+            recognized = True
+            # A GPT's protective partition is often larger than the disk.
+            if kind != 0xEE and (start + sectors) * SECTOR_BYTES > size:
+                raise truncated_error(name, f"partition {index + 1} extends beyond the end")
+    for sector in (SECTOR_BYTES, 4096):
+        if head[sector : sector + 8] == b"EFI PART":
+            recognized = True
+            last = (int.from_bytes(head[sector + 32 : sector + 40], "little") + 1) * sector
+            if last > size:
+                raise truncated_error(name, f"the partition table needs {last} bytes, found {size}")
+    for offset, magic, title in FILE_SYSTEMS:
+        if head[offset : offset + len(magic)] != magic:
+            file.seek(offset)
+            if offset < HEAD_BYTES or file.read(len(magic)) != magic:
+                continue
+        recognized = True
+        if title in ("ext4", "XFS") and (whole := _file_system_size(head, title)) > size:
+            raise truncated_error(name, f"the file system needs {whole} bytes, found {size}")
+        break
+    if not recognized and not force:
+        raise _import_error(
+            name,
+            "no partition table or file system found",
+            "check the source of the file, or import it anyway with --kind disk",
+        )
+
+
+SUPERBLOCK_END_BYTES = 2048
+
+
+def _file_system_size(head: bytes, title: str) -> int:
+    if len(head) < SUPERBLOCK_END_BYTES:
+        return SUPERBLOCK_END_BYTES
+    if title == "XFS":
+        block, blocks = struct.unpack_from(">IQ", head, 4)
+        return int(block * blocks)
+    blocks, shift = struct.unpack_from("<I", head, 0x404)[0], head[0x418]
+    return int(blocks << (10 + min(shift, 6)))

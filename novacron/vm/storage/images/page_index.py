@@ -1,0 +1,54 @@
+"""An image's page index. A migration uses it to skip RAM pages that are in a shared image."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import trio
+
+from novacron.dwcp import guest_memory
+from novacron.vm.spec import Image
+from novacron.vm.storage import nbd, qemu_img
+from novacron.vm.storage.images.store import image_file, index_file
+from novacron.vm.storage.pools import Pool, publish
+
+EXPORT = "image/0"
+MAGIC = b"NCPAGES1"
+NICE = 19
+
+
+def exists(pool: Pool, image: Image) -> bool:
+    """Return whether the image has a page index that this release can read. Blocks."""
+    try:
+        with open(pool.path_of(index_file(image.id)), "rb") as file:
+            return file.read(len(MAGIC)) == MAGIC
+    except FileNotFoundError:
+        return False
+
+
+async def remove(pool: Pool, image: Image) -> None:
+    place = pool.path_of(index_file(image.id))
+    await trio.to_thread.run_sync(lambda: place.unlink(missing_ok=True))
+
+
+async def build(pool: Pool, image: Image) -> None:
+    """Build the page index of *image* at the lowest CPU priority. Raises VmError, NativeError."""
+    what = f"index image {image.name}"
+    path = pool.path_of(image_file(image))
+    ranges = await qemu_img.data_extents(path, image.format, what=what)
+    place = pool.new_temp_path()
+    options = ["--read-only", f"--format={image.format}", f"--export-name={EXPORT}"]
+    try:
+        async with (
+            nbd.serve_file(str(path), options, what, NICE) as server,
+            await trio.open_file(place, "xb") as file,
+        ):
+            await guest_memory.index_image(server, ranges, file.fileno())
+        await trio.to_thread.run_sync(_publish, pool, place, index_file(image.id))
+    finally:
+        place.unlink(missing_ok=True)
+
+
+def _publish(pool: Pool, place: Path, file: str) -> None:
+    # Another node that mounts the pool may have built the index too.
+    publish(pool, place, file, written=False, replace=True)

@@ -1,0 +1,69 @@
+"""A dry run is in the audit log as one, whichever way it came."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+from novacron.api.grpc.methods import camel_case
+from novacron.security import Role
+from tests.api.calling import calling, records
+from tests.api.conftest import Node
+from tests.api.grpc.client import connected, grpc
+from tests.api.operations.test_operations import BODIES, call
+from tests.api.routes import OPERATIONS
+from tests.api.test_forwarded import Pair, pair  # noqa: F401
+from tests.api.websocket.test_streams import until
+
+PLANS = [row for row in OPERATIONS if row.dry_run == "always"]
+RESTORE = {"id": "0" * 16}
+
+
+def audited(node: Node) -> list[tuple[str, bool]]:
+    return [
+        (one["action"], one["details"].get("dry_run", False))
+        for one in records(node)
+        if one["outcome"] == "started"
+    ]
+
+
+def test_every_operation_with_a_dry_run_declares_it() -> None:
+    for row in OPERATIONS:
+        assert (row.dry_run == "always") == row.path.endswith("/plan"), row.name
+        on_request = "dry_run" in row.request_record().model_fields
+        assert (row.dry_run == "on request") == on_request, row.name
+
+
+async def test_by_rest_on_the_node_that_is_asked_and_on_the_one_that_answers(pair: Pair) -> None:  # noqa: F811
+    async with calling(pair.a, Role.OPERATOR) as client:
+        for row in PLANS:
+            assert (await call(client, row._replace(path=f"/nodes/b{row.path}"))).is_success
+        await client.post("/api/v1/vms/web/migrate", json={"to": "node-b"})
+    expected = [*((row.name, True) for row in PLANS), ("vm.migrate", False)]
+    assert audited(pair.a) == audited(pair.b) == expected
+
+
+async def test_a_restore_is_a_dry_run_only_on_request(node: Node) -> None:
+    async with calling(node, Role.ADMIN) as client:
+        for dry_run in (True, False, "true"):
+            await client.post("/api/v1/cluster/restore", json=RESTORE | {"dry_run": dry_run})
+        await client.post("/api/v1/cluster/restore", content=b'["dry_run"')
+    assert audited(node) == [("cluster.restore.plan", True), *[("cluster.restore", False)] * 3]
+
+
+async def test_a_denied_dry_run_is_no_denied_migration(node: Node) -> None:
+    async with calling(node, Role.VIEWER) as client:
+        await client.post("/api/v1/vms/web/migrate/plan", json={"to": "node-b"})
+    await until(node, "vm.migrate.plan", "denied")
+
+
+async def test_by_grpc(node: Any) -> None:
+    async with connected(node, Role.ADMIN) as client:
+        for row in PLANS:
+            named = dict.fromkeys(row.path_fields, "web")
+            await client.call(camel_case(row.name), **named, **BODIES.get(row.name, {}))
+        for dry_run in (True, False):
+            with suppress(grpc.RpcError):  # Nothing was uploaded.
+                await client.call("ClusterRestore", **RESTORE, dry_run=dry_run)
+    restores = [("cluster.restore.plan", True), ("cluster.restore", False)]
+    assert audited(node) == [*((row.name, True) for row in PLANS), *restores]

@@ -1,0 +1,211 @@
+"""The document that a node serves has every call, admits every valid request, and describes every response."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, cast
+
+import httpx
+import pytest
+
+from novacron.api.component import Services
+from novacron.api.errors import InvalidRequestError
+from novacron.api.gate import SESSION_PATH
+from novacron.api.operations import Operation, responses
+from novacron.api.operations.operation import split_vm_node
+from novacron.api.rest.probes import PROBES
+from novacron.api.rest.router import PREFIX
+from novacron.api.rest.served_openapi import served_document
+from novacron.api.rest.validation import parse_query, parse_request
+from novacron.api.websocket.streams import StreamOperation, Streams
+from novacron.security import Role
+from tests.api.conftest import Node
+from tests.api.json_schema import check_response, faults, resolved
+from tests.api.rest.test_agreement import NAMES
+from tests.api.routes import OPERATIONS
+from tests.api.test_component import base_url, serving
+
+FILES = [
+    row for row in Streams(cast(Services, None)).list_operations() if row.uploads or row.downloads
+]
+ROWS = [*OPERATIONS, *FILES]
+
+VALUES: list[Any] = [
+    *(None, True, False, -1, 0, 1, 1.0, 0.5, 22, 3600, 2**26, 2**40, 2**53, 2**63),
+    *("", " ", "1", "60", "1.5", "1e3", "true", "2G", "512MiB", "30s", "5m", "800Mbit", "off"),
+    *("web", "WEB", " web", "web\n", "wéb", "web@b", "web@B.example", "web@", "x" * 129),
+    *("ab54", "AB54", "AB" * 32, "ab" * 32, "http://a/b", "HTTP://a/b", "viewer", "Haswell,+pcid"),
+    *([], ["web"], ["WEB", "db"], [1], {}, {"rack": "a"}, {"rack": 1}),
+    [{"host_port": 80, "guest_port": 80}],
+    [{"host_port": "80", "guest_port": 80, "protocol": "TCP"}],
+]
+"""What people write; each is tried in every field."""
+
+
+@pytest.fixture(scope="module")
+def document() -> dict[str, Any]:
+    return json.loads(json.dumps(served_document(OPERATIONS, "")))
+
+
+def method_of(row: Operation | StreamOperation) -> str:
+    return row.method.lower() if isinstance(row, Operation) else "put" if row.uploads else "get"
+
+
+def call_of(document: dict[str, Any], row: Operation | StreamOperation) -> dict[str, Any]:
+    return document["paths"][PREFIX + row.path][method_of(row)]
+
+
+def test_the_document_has_exactly_the_calls_that_are_routed(document: dict[str, Any]) -> None:
+    routed = {(method_of(row), PREFIX + row.path) for row in ROWS}
+    routed |= {("get", path) for path in PROBES}
+    routed |= {(method, SESSION_PATH) for method in ("get", "post", "delete")}
+    paths = document["paths"]
+    assert {(method, path) for path in paths for method in paths[path]} == routed
+    assert len({call["operationId"] for path in paths.values() for call in path.values()}) == len(
+        routed
+    )
+    for row in ROWS:
+        headers = [one["name"] for one in call_of(document, row)["parameters"]]
+        assert ("Novacron-Node" in headers) == (isinstance(row, StreamOperation) or row.forwardable)
+
+
+def test_no_member_has_a_default_that_generators_would_demand(document: dict[str, Any]) -> None:
+    schemas = document["components"]["schemas"]
+    assert not [
+        (name, member)
+        for name, schema in schemas.items()
+        for member, of in schema.get("properties", {}).items()
+        if "default" in of
+    ]
+    assert schemas["CreateVm"]["required"] == ["name"]
+    assert schemas["CreateVm"]["properties"]["start"]["x-default"] is True
+
+
+def test_no_body_replaces_the_schema_of_an_answer() -> None:
+    bodies = {row.request for row in OPERATIONS if row.has_body}
+    assert not [name for name in bodies if hasattr(responses, name)]
+
+
+def test_a_member_of_an_answer_that_is_said_to_be_null_may_be(document: dict[str, Any]) -> None:
+    for name, schema in document["components"]["schemas"].items():
+        for member, of in schema.get("properties", {}).items():
+            if of.get("description", "").startswith("Null"):
+                assert not list(faults(document, of, None, f"{name}.{member}"))
+
+
+@pytest.mark.parametrize(("prefix", "url"), [("", "/"), ("/vms", "/vms"), ("/a/b/", "/a/b")])
+def test_the_server_is_the_path_of_the_proxy(prefix: str, url: str) -> None:
+    assert served_document(OPERATIONS[:1], prefix)["servers"] == [{"url": url}]
+
+
+def accepts(
+    row: Operation | StreamOperation, fields: dict[str, Any], places: dict[str, str]
+) -> bool:
+    """Whether the node's validation accepts *fields*, each in its place."""
+
+    def texts(place: str) -> dict[str, str]:
+        given = {name: value for name, value in fields.items() if places[name] == place}
+        return {
+            name: one if isinstance(one, str) else json.dumps(one) for name, one in given.items()
+        }
+
+    path, query = split_vm_node(texts("path"), "")[0], texts("query").items()
+    body = {name: value for name, value in fields.items() if places[name] == "body"}
+    with suppress(InvalidRequestError):
+        if isinstance(row, Operation):
+            parse_request(row, path, query, json.dumps(body).encode())
+        else:
+            parse_query(row.request_record(), path, query)
+        return True
+    return False
+
+
+def candidates(schema: dict[str, Any], place: str) -> Iterator[Any]:
+    """:data:`VALUES`, and those at the edges of *schema*."""
+    choices = schema.get("anyOf", [schema])
+    found = list(VALUES)
+    for one in choices:
+        found += [text for word in one.get("enum", ()) for text in (word, word.upper())]
+        for key, limit in one.items():
+            if key.endswith(("inimum", "aximum")):
+                found += [limit - 1, limit, limit + 1]
+            elif key.endswith("Length"):
+                found += ["a" * (limit + step) for step in (-1, 0, 1)]
+    # In a URL all is text, whose type the schema says: there, "1" is the number 1.
+    is_text = any(one.get("type") == "string" for one in choices)
+    for value in found:
+        if place == "body":
+            yield value
+        elif is_text:
+            yield from [value] * isinstance(value, str)
+        elif any(one.get("type") == "boolean" for one in choices):
+            yield from [value] * isinstance(value, bool)
+        elif type(value) in (int, float):
+            yield int(value) if value == int(value) else value
+
+
+@pytest.mark.slow
+def test_every_value_that_the_node_accepts_is_admitted(document: dict[str, Any]) -> None:
+    refused, accepted = [], 0
+    for row in ROWS:
+        call = call_of(document, row)
+        parameters = [one for one in call["parameters"] if one["in"] != "header"]
+        places = {one["name"]: one["in"] for one in parameters}
+        schemas = {one["name"]: one["schema"] for one in parameters}
+        required = [one["name"] for one in parameters if one["required"]]
+        if body := call.get("requestBody", {"content": {}})["content"].get("application/json"):
+            members = resolved(document, body["schema"])
+            places |= dict.fromkeys(members["properties"], "body")
+            schemas |= members["properties"]
+            required += members.get("required", [])
+        assert schemas.keys() == row.request_record().model_fields.keys(), row.name
+        least = {
+            name: next(
+                value
+                for value in ("lifetimes", *candidates(schemas[name], places[name]))
+                if not any(faults(document, schemas[name], value))
+            )
+            for name in required
+        }
+        assert accepts(row, least, places), (row.name, least)
+        for name in required:
+            rest = {key: value for key, value in least.items() if key != name}
+            assert not accepts(row, rest, places), (row.name, name)
+        for name, schema in schemas.items():
+            for value in candidates(schema, places[name]):
+                if not any(faults(document, schema, value)):
+                    accepted += 1
+                # The handler checks a token's name, against the document's own pattern.
+                elif (row.name, name) != ("token.create", "name") and accepts(
+                    row, least | {name: value}, places
+                ):
+                    refused.append((row.name, name, value))
+    assert accepted
+    assert not refused
+
+
+async def test_calls_are_answered_as_the_served_document_says(node: Node) -> None:
+    headers = {"authorization": f"Bearer {await node.token(Role.ADMIN)}"}
+    async with (
+        serving(node.api(rate_limit=1e6, rate_burst=10**6)),
+        httpx.AsyncClient(
+            base_url=base_url(node), headers=headers, timeout=60, trust_env=False
+        ) as client,
+    ):
+        document = (await client.get(f"{PREFIX}/openapi.json")).json()
+        for path, calls in document["paths"].items():
+            for method in calls.keys() & ({"get", "put"} if path != SESSION_PATH else calls.keys()):
+                if "{boot_id}" in path or path.endswith("openapi.json"):
+                    continue
+                url = path.format(**NAMES, model="bandwidth")
+                response = await client.request(method, url, content=b"x" * (method == "put"))
+                assert response.is_success, (url, response.text)
+                check_response(document, response)
+        for response in (
+            await client.post(f"{PREFIX}/vms", json={"cpus": "many"}),
+            await client.get(f"{PREFIX}/vms/nosuch"),
+        ):
+            assert response.is_client_error
+            check_response(document, response)

@@ -1,0 +1,405 @@
+"""Streams over real sockets."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import ssl
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any, cast
+
+import httpx
+import pytest
+import trio
+from trio.testing import MockClock
+from trio_websocket import (
+    ConnectionClosed,
+    ConnectionRejected,
+    WebSocketConnection,
+    wrap_client_stream,
+)
+
+from novacron.api import Api
+from novacron.api.component import Services
+from novacron.api.websocket.streams import Streams
+from novacron.http import websocket
+from novacron.security import Role
+from novacron.security.access.policy import RULES
+from tests.api.calling import records
+from tests.api.conftest import Node
+from tests.api.stand_ins import TASK_ID
+from tests.api.test_component import base_url, serving
+from tests.clocks import slowed
+
+MIB = 2**20
+
+
+@asynccontextmanager
+async def opened(
+    node: Node, path: str, role: Role | None = Role.OPERATOR, **headers: str
+) -> AsyncIterator[WebSocketConnection]:
+    """A stream of the node that is served."""
+    host, _, port = node.view.addresses["rest"].rpartition(":")
+    if role is not None:
+        headers["authorization"] = f"Bearer {await node.token(role)}"
+    given = [(name.encode(), value.encode()) for name, value in headers.items()]
+    transport: Any = await trio.open_tcp_stream(host, int(port))
+    if node.settings.tls == "on":
+        context = ssl.create_default_context(cafile=node.directory.pki / "ca.pem")
+        transport = trio.SSLStream(transport, context, server_hostname=host, https_compatible=True)
+    async with transport, trio.open_nursery() as nursery:
+        connection = await wrap_client_stream(
+            nursery, transport, f"{host}:{port}", f"/api/v1{path}", extra_headers=given
+        )
+        yield connection
+        with trio.move_on_after(2):
+            await connection.aclose()
+        nursery.cancel_scope.cancel()
+
+
+async def refusal(node: Node, path: str, **given: Any) -> tuple[int, dict[str, Any]]:
+    """Status and problem document of a stream that does not open."""
+    with pytest.RaisesGroup(ConnectionRejected, allow_unwrapped=True, flatten_subgroups=True) as (
+        caught
+    ):
+        async with opened(node, path, **given):
+            pass
+    error: Any = caught.value
+    while isinstance(error, BaseExceptionGroup):
+        [error] = error.exceptions
+    return error.status_code, json.loads(error.body)
+
+
+def outcomes(node: Node, action: str) -> list[str]:
+    return [record["outcome"] for record in records(node) if record["action"] == action]
+
+
+async def until(node: Node, action: str, *expected: str) -> None:
+    """Wait for the outcomes on record: the last is written after the client has heard of it."""
+    while len(found := outcomes(node, action)) < len(expected):
+        await trio.sleep(0.01)
+    assert tuple(found) == expected
+
+
+@pytest.fixture
+async def served(node: Node) -> AsyncIterator[Api]:
+    api = node.api(rate_limit=1e6, rate_burst=10**6)
+    async with serving(api):
+        yield api
+
+
+async def test_a_console_shows_what_was_there_and_passes_bytes_both_ways(
+    node: Node, served: Api
+) -> None:
+    assert node.orchestration is not None
+    async with opened(node, "/vms/web/console") as stream:
+        assert await stream.get_message() == b"login: "
+        guest = node.orchestration.vms.guest
+        await stream.send_message(b"root\r")
+        assert await guest.receive_some() == b"root\r"
+        await guest.send_all(b"Password: ")
+        assert await stream.get_message() == b"Password: "
+        assert outcomes(node, "vm.console") == ["started"]
+    await until(node, "vm.console", "started", "success")
+
+
+async def test_a_guest_that_ends_its_console_ends_the_stream(node: Node, served: Api) -> None:
+    assert node.orchestration is not None
+    async with opened(node, "/vms/web/console?replay=0") as stream:
+        await node.orchestration.vms.guest.aclose()
+        with pytest.raises(ConnectionClosed) as closed:
+            await stream.get_message()
+    assert closed.value.reason.code == 1000
+
+
+async def test_a_port_of_the_guest_can_be_half_closed(node: Node, served: Api) -> None:
+    assert node.orchestration is not None
+    async with opened(node, "/vms/web/port/22") as stream:
+        guest = node.orchestration.vms.guest
+        await stream.send_message(b"GET /")
+        await stream.send_message(json.dumps({"end": True}))
+        assert [await guest.receive_some(), await guest.receive_some()] == [b"GET /", b""]
+        await guest.send_all(b"200")
+        assert await stream.get_message() == b"200"
+    assert node.orchestration.peer_message == [("port", 22)]
+
+
+async def test_a_port_that_does_not_take_its_input_is_a_failure(node: Node, served: Api) -> None:
+    assert node.orchestration is not None
+    async with opened(node, "/vms/web/port/22") as stream:
+        guest = node.orchestration.vms.guest
+        await guest.send_all(b"busy")
+        assert await stream.get_message() == b"busy"
+        refused = trio.Event()
+
+        async def reset() -> None:
+            refused.set()
+            raise trio.BrokenResourceError
+
+        node.orchestration.vms.own.send_stream.send_all_hook = reset
+        await stream.send_message(b"GET /")
+        await refused.wait()
+        await guest.send_all(b"bye")
+        await guest.send_eof()
+        assert await stream.get_message() == b"bye"
+        assert json.loads(await stream.get_message())["error"]["code"] == "api.guest_away"
+        with pytest.raises(ConnectionClosed) as closed:
+            await stream.get_message()
+    assert closed.value.reason.code == 1011
+
+
+@pytest.mark.parametrize("path", ["/images/upload?name=a&kind=iso&size=5", "/vms/import?name=a"])
+async def test_an_upload_is_answered_with_the_task_that_goes_on(
+    node: Node, served: Api, path: str
+) -> None:
+    assert node.orchestration is not None
+    async with opened(node, path) as stream:
+        for _ in range(3):
+            await stream.send_message(b"x" * MIB)
+        await stream.send_message(json.dumps({"end": True}))
+        assert json.loads(await stream.get_message())["task"]["id"] == TASK_ID
+        with pytest.raises(ConnectionClosed) as closed:
+            await stream.get_message()
+    assert closed.value.reason.code == 1000
+    [(_, *arguments, received)] = node.orchestration.peer_message
+    assert arguments[0] == "a"
+    assert received in (3 * MIB, b"x" * 3 * MIB)
+
+
+@pytest.mark.parametrize("path", ["/images/upload?name=a", "/vms/import?name=a"])
+async def test_a_file_can_be_sent_as_a_body_of_any_size(node: Node, served: Api, path: str) -> None:
+    assert node.orchestration is not None
+    url, size = f"{base_url(node)}/api/v1{path}", 5 * MIB
+
+    async def parts() -> AsyncIterator[bytes]:
+        for _ in range(5):
+            yield b"x" * MIB
+
+    headers = {"authorization": f"Bearer {await node.token(Role.OPERATOR)}"}
+    async with httpx.AsyncClient(headers=headers, timeout=60) as client:
+        for content in (b"x" * size, parts()):
+            answer = await client.put(url, content=content)
+            assert answer.status_code == 202, answer.text
+            assert answer.json()["task"]["id"] == TASK_ID
+            received = node.orchestration.peer_message.pop()[-1]
+            assert received in (size, b"x" * size)
+        refused = await client.put(f"{url}&kind=tape", content=parts())
+        assert refused.status_code == 422
+        assert (await client.put(f"{base_url(node)}/api/v1/vms/web/console")).status_code == 426
+
+
+async def test_an_upload_that_stalls_or_breaks_off_is_ended(node: Node) -> None:
+    async with serving(node.api(request_timeout=0.2)):
+        host, _, port = node.view.addresses["rest"].rpartition(":")
+        secret = await node.token(Role.OPERATOR)
+        head = (
+            f"PUT /api/v1/images/upload?name=a HTTP/1.1\r\nHost: node\r\nContent-Length: 9\r\n"
+            f"Authorization: Bearer {secret}\r\n\r\nhalf"
+        ).encode()
+        stalled = await trio.open_tcp_stream(host, int(port))
+        async with stalled:
+            await stalled.send_all(head)
+            assert (await stalled.receive_some()).startswith(b"HTTP/1.1 408 ")
+        broken = await trio.open_tcp_stream(host, int(port))
+        async with broken:
+            await broken.send_all(head)
+        await until(node, "image.import", *("started", "failure") * 2)
+
+
+async def test_an_export_ends_with_its_hash(node: Node, served: Api) -> None:
+    async with opened(node, "/vms/web/export") as stream:
+        found = b""
+        while isinstance(message := await stream.get_message(), bytes):
+            assert len(message) <= MIB
+            found += message
+    assert found == b"a" * 3_000_000 + b"b"
+    assert json.loads(message) == {"end": True, "sha256": hashlib.sha256(found).hexdigest()}
+
+
+async def test_a_stream_that_cannot_open_is_refused_as_any_call(node: Node, served: Api) -> None:
+    for path, given, status, code in [
+        ("/vms/web/console", {"role": None}, 401, "api.unauthenticated"),
+        ("/vms/web/console", {"role": Role.VIEWER}, 403, "api.forbidden"),
+        ("/vms/web/console", {"origin": "https://elsewhere.example"}, 403, "api.forbidden"),
+        ("/vms/web/console?replay=x", {}, 422, "api.invalid"),
+        ("/vms/db/console", {}, 404, "vm.not_found"),
+        ("/vms/web/screen", {}, 409, "vm.conflict"),
+        ("/vms/web/port/0", {}, 422, "api.invalid"),
+        ("/vms/web/keyboard", {}, 404, "api.no_route"),
+    ]:
+        found, problem = await refusal(node, path, **given)
+        assert (found, problem["code"]) == (status, code), path
+        assert problem["instance"]
+
+
+async def test_a_console_that_does_not_answer_is_no_incident(
+    node: Node, served: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert node.orchestration is not None
+
+    async def refuse(reference: str) -> trio.abc.Stream:
+        raise ConnectionRefusedError(111, "Connection refused")
+
+    monkeypatch.setattr(node.orchestration.vms, "console", refuse)
+    status, problem = await refusal(node, "/vms/web/console")
+    assert (status, problem["code"]) == (503, "api.guest_away")
+
+
+async def test_a_page_of_the_node_itself_may_open_streams(node: Node, served: Api) -> None:
+    async with opened(node, "/vms/web/console", origin=base_url(node)) as stream:
+        assert await stream.get_message() == b"login: "
+
+
+async def test_a_call_that_opens_no_stream_is_told_to(node: Node, served: Api) -> None:
+    secret = await node.token(Role.OPERATOR)
+    url = f"{base_url(node)}/api/v1/vms/web/console"
+    headers = {"authorization": f"Bearer {secret}"}
+    async with httpx.AsyncClient(headers=headers) as client:
+        refused = await client.get(url)
+        assert (refused.status_code, refused.headers["upgrade"]) == (426, "websocket")
+        upgrade = {"connection": "upgrade", "upgrade": "websocket"}
+        broken = await client.get(url, headers=upgrade)
+        assert (broken.status_code, broken.json()["code"]) == (422, "api.stream")
+        # The connection goes on: a refused upgrade is an answer like any other.
+        ignored = await client.get(f"{base_url(node)}/api/v1/vms", headers=upgrade)
+        assert ignored.status_code == 200
+
+
+async def test_a_message_that_is_too_large_ends_the_stream(node: Node, served: Api) -> None:
+    async with opened(node, "/images/upload?name=a") as stream:
+        await stream.send_message(b"x" * (websocket.MAX_MESSAGE_BYTES + 1))
+        with pytest.raises(ConnectionClosed) as closed:
+            await stream.get_message()
+    assert closed.value.reason.code == 1009
+    await until(node, "image.import", "started", "failure")
+
+
+async def test_an_upload_that_breaks_off_is_a_failure_and_says_why(node: Node, served: Api) -> None:
+    async with opened(node, "/images/upload?name=a") as stream:
+        await stream.send_message("what?")
+        problem = json.loads(await stream.get_message())["error"]
+        assert (problem["status"], problem["code"]) == (422, "api.stream")
+        with pytest.raises(ConnectionClosed) as closed:
+            await stream.get_message()
+    assert closed.value.reason.code == 1011
+    assert "not whole" in closed.value.reason.reason
+    async with opened(node, "/images/upload?name=a") as stream:
+        await stream.send_message(b"half")
+    await until(node, "image.import", *("started", "failure") * 2)
+
+
+async def test_a_stop_ends_streams_at_once_and_says_so(
+    node: Node, steered_clock: MockClock
+) -> None:
+    api = node.api()
+    async with (
+        serving(api),
+        opened(node, "/vms/web/console") as console,
+        opened(node, "/images/upload?name=a") as upload,
+    ):
+        assert await console.get_message() == b"login: "
+        await upload.send_message(b"half")
+        with slowed(steered_clock), trio.fail_after(20):
+            await api.drain()
+        for stream in (console, upload):
+            with pytest.raises(ConnectionClosed) as closed:
+                await stream.get_message()
+            assert closed.value.reason.code == 1001
+            assert "the node stops" in closed.value.reason.reason
+
+
+@pytest.mark.parametrize("path", [f"/tasks/{TASK_ID}?version=1&wait=20", "/events?wait=20"])
+async def test_a_call_that_waits_is_answered_when_the_node_stops(
+    node: Node, path: str, steered_clock: MockClock
+) -> None:
+    api = node.api()
+    secret = await node.token(Role.VIEWER)
+    answers = []
+
+    async def call() -> None:
+        headers = {"authorization": f"Bearer {secret}"}
+        async with httpx.AsyncClient(headers=headers, timeout=60) as client:
+            answers.append(await client.get(f"{base_url(node)}/api/v1{path}"))
+
+    async with serving(api), trio.open_nursery() as nursery:
+        nursery.start_soon(call)
+        while not api.statistics()["connections"]:
+            await trio.sleep(0.01)
+        await trio.sleep(0.2)
+        began = trio.current_time()
+        with slowed(steered_clock):
+            await api.drain()
+        assert trio.current_time() - began < 15, "on the slowed clock: the call's wait ran out"
+    assert answers[0].status_code == 200
+
+
+def test_every_stream_but_the_events_is_a_change_that_somebody_may_make() -> None:
+    for row in Streams(cast(Services, None)).list_operations():
+        if row.name != "event.follow":
+            assert RULES[row.action].changes
+            assert RULES[row.action].role is Role.OPERATOR
+        assert row.handler.__doc__
+        assert row.handler.__annotations__["request"] == f"requests.{row.request}"
+        in_path = {part[1:-1] for part in row.path.split("/") if part.startswith("{")}
+        assert in_path <= set(row.request_record().model_fields)
+
+
+async def test_a_client_that_reads_slowly_is_waited_for(node: Node, served: Api) -> None:
+    assert node.orchestration is not None
+    produced = 0
+
+    async def archive(reference: str, caller: str) -> AsyncIterator[bytes]:
+        nonlocal produced
+        for _ in range(100):
+            produced += 1
+            yield b"x" * MIB
+
+    node.orchestration.vms.send = archive  # type: ignore[method-assign]
+    async with opened(node, "/vms/web/export") as stream:
+        await stream.get_message()
+        held = -1
+        while held != produced:
+            held = produced
+            await trio.sleep(0.3)
+        # What the two hosts' sockets hold; never the whole.
+        assert produced < 50
+        count = 1
+        while isinstance(await stream.get_message(), bytes):
+            count += 1
+    assert count == 100
+
+
+async def test_a_client_that_is_dead_is_let_go_and_a_slow_one_is_not(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(websocket, "HEARTBEAT_SECONDS", 0.01)
+    monkeypatch.setattr(websocket, "CLOSE_TIMEOUT_SECONDS", 0.05)
+    api = node.api()
+    async with serving(api):
+        host, _, port = node.view.addresses["rest"].rpartition(":")
+        head = (
+            "GET /api/v1/vms/web/console HTTP/1.1\r\nHost: node\r\nConnection: Upgrade\r\n"
+            "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
+            f"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
+            f"Authorization: Bearer {await node.token(Role.OPERATOR)}\r\n\r\n"
+        )
+        async with await trio.open_tcp_stream(host, int(port)) as old:
+            await old.send_all(
+                head.replace("Version: 13", "Version: 8")
+                .replace("/vms/web/console", "/events")
+                .encode()
+            )
+            assert b"\r\nsec-websocket-version: 13\r\n" in (await old.receive_some()).lower()
+        async with await trio.open_tcp_stream(host, int(port)) as deaf:
+            await deaf.send_all(head.encode())
+            assert (await deaf.receive_some()).startswith(b"HTTP/1.1 101 ")
+            # Heartbeats arrive behind what the console showed.
+            shown = b""
+            while shown.count(b"\x8a\x00") < 3:
+                shown += await deaf.receive_some()
+            assert outcomes(node, "vm.console") == ["started"]
+            monkeypatch.setattr(websocket._UpgradedStream, "seconds_since_ack", lambda self: 200.0)
+            while await deaf.receive_some():
+                pass
+        await until(node, "vm.console", "started", "failure")

@@ -1,0 +1,40 @@
+"""``novacron cluster backup`` and ``restore``."""
+
+from __future__ import annotations
+
+import base64
+from pathlib import Path
+
+from novacron.data_directory import DataDirectory
+from tests.cli.cluster.test_nodes import Run
+from tests.cli.conftest import Answers
+from tests.cli.node.test_status import at
+
+
+def test_a_backup_comes_and_goes_in_parts(
+    run: Run, node: DataDirectory, rest: Answers, tmp_path: Path
+) -> None:
+    path = tmp_path / "cluster.backup"
+    rest.in_turn["/api/v1/cluster/backup"] = [
+        (200, {"id": "1f", "size_bytes": 5, "records": 2, "data": base64.b64encode(part).decode()})
+        for part in (b"abc", b"de")
+    ]
+    assert run("cluster", "backup", str(path), *at(node))[0] == 0
+    assert (path.read_bytes(), path.stat().st_mode & 0o777) == (b"abcde", 0o600)
+    assert rest.posted[-1][1] == {"id": "1f", "offset": 3}
+    assert "--force" in run("cluster", "backup", str(path), *at(node))[2]
+
+    rest.by_path["/api/v1/cluster/restore/parts"] = (200, {"id": "2e", "part_bytes": 3})
+    answer = {"created": "then", "records": 2, "restored": {"vms": 1}, "tokens_left_out": 1}
+    rest.by_path["/api/v1/cluster/restore"] = (200, answer)
+    status, _, said = run("cluster", "restore", str(path), *at(node))
+    assert status != 0
+    assert "Would restore 1 of the 2" in said
+    assert "add --yes" in said
+    assert rest.posted[-1][1]["dry_run"]
+    assert "--with-tokens" in run("cluster", "restore", str(path), "--yes", *at(node))[1]
+    assert [body for _, body in rest.posted[-3:]] == [
+        {"id": "2e", "offset": 0, "data": "YWJj"},
+        {"id": "2e", "offset": 3, "data": "ZGU="},
+        {"id": "2e", "with_tokens": False},
+    ]

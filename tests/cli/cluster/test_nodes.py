@@ -1,0 +1,107 @@
+"""``novacron nodes`` and ``node``."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import time
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from novacron.cli.times import format_time, parse_future_time
+from novacron.data_directory import DataDirectory
+from tests.cli.conftest import Answers
+from tests.cli.node.test_status import at
+
+Run = Callable[..., tuple[int, str, str]]
+
+
+def node_view(name: str, **changes: Any) -> dict[str, Any]:
+    return {
+        "node_id": f"{name}-0000-11",
+        "name": name,
+        "address": "192.0.2.9:7401",
+        "state": "connected",
+        "seen_seconds": 0.0,
+        "status": "up",
+        "why": "",
+        "heard_at": 1.7e9,
+        "seen_by": ["a", "c"],
+        "not_seen_by": [],
+        "vms": {"running": 1, "all": 2},
+        "cordoned": False,
+        "reason": "",
+        "until": None,
+        "memory_limit_bytes": 2**33,
+        "memory_committed_bytes": 2**32,
+        "cpus_limit": 8,
+        "cpus_committed": 1,
+        "mode": "datacenter",
+        "version": "0.1.0",
+        "labels": {},
+    } | changes
+
+
+def test_nodes_are_shown_with_what_is_to_be_known_of_them(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    rows = [
+        node_view("a", state="this node", cordoned=True, reason="new disks"),
+        node_view("b", status="unknown", seen_by=["c"], not_seen_by=["a"]),
+        node_view("c", status="older", vms=None),
+        node_view("d", status="unknown", seen_by=[], taken_vms={"web": "a", "db": "c"}),
+        node_view("e", status="unknown", seen_by=[], in_doubt=True),
+    ]
+    rest.by_path["/api/v1/cluster/nodes"] = (200, {"nodes": rows})
+    status, out, _ = run("nodes", *at(node))
+    assert status == 0
+    head, a, b, c, _, _, _, cordoned, unknown, taken, doubtful = out.splitlines()
+    assert head.split()[:3] == ["NAME", "STATE", "SEEN"]
+    assert "this node, cordoned" in a
+    assert b.split()[1:10] == ["unknown", *["1", "of", "2"], *["1", "of", "2"], "4.0", "GiB"]
+    assert "older release" in c
+    assert cordoned == "a takes no new machines: new disks"
+    assert unknown == (f"b is unknown: it last answered {format_time(1.7e9)}; seen by c, not by a")
+    assert taken.endswith("nobody sees it; of its machines run elsewhere now: db (c), web (a)")
+    assert doubtful.endswith("if it is off for good: novacron node remove e")
+
+
+def test_a_node_of_the_last_release_is_asked_for_what_it_knows(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    kept = ("node_id", "name", "address", "state", "seen_seconds")
+    rows = [{name: node_view("b")[name] for name in kept}]
+    rest.by_path["/api/v1/nodes"] = (200, {"nodes": rows})
+    assert json.loads(run("nodes", "--json", *at(node))[1]) == {"nodes": rows}
+    assert "connected" in run("nodes", *at(node))[1]
+
+
+def test_a_cordon_ends_when_it_is_told_to_and_any_node_can_be_named(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    rest.by_path["/api/v1/nodes/b/node/cordon"] = (200, {})
+    status, out, _ = run("node", "cordon", "b", "--reason", "disks", "--until", "2h", *at(node))
+    assert (status, out[:36]) == (0, "no new virtual machines come to b; t")
+    [(path, body)] = rest.posted
+    assert path == "/api/v1/nodes/b/node/cordon"
+    assert body["reason"] == "disks"
+    assert time.time() + 3600 < body["until"] <= time.time() + 7200
+
+
+def test_a_time_to_come_is_the_next_one() -> None:
+    now = time.time()
+    for typed in ("00:00", "23:59", time.strftime("%H:%M", time.localtime(now))):
+        assert now < parse_future_time(typed) <= now + 25 * 3600
+    with pytest.raises(argparse.ArgumentTypeError, match="is over"):
+        parse_future_time("2020-01-31 08:12")
+
+
+def test_who_removes_a_node_is_told_what_is_left_to_do(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    rest.by_path["/api/v1/cluster/nodes/c"] = (200, {"node_id": "c0", "name": "c", "vms": ["db"]})
+    out = run("node", "remove", "c", *at(node))[1]
+    assert out.startswith("c is removed\nVMs that have not failed over: db\n")
+    assert "novacron certificate revoke c0" in out

@@ -1,0 +1,45 @@
+"""A node that stops cleanly extends its lease while it still has sessions."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from novacron.boot.stop import drain
+from novacron.cluster.fence.core import SHUTDOWN_LEASE_SECONDS
+from novacron.cluster.fence.heartbeat import HEARTBEAT_PREFIX
+from novacron.config.schema import OrchestrationSettings, VmSettings
+from novacron.orchestration.component import Orchestration
+from novacron.orchestration.failover.engine import Failover
+from tests.cluster.state.nodes import state_nodes
+from tests.network.conftest import until
+from tests.orchestration.failover.simulation import World
+
+
+@pytest.mark.slow
+async def test_the_farewell_of_a_node_that_is_no_voter_arrives(tmp_path):
+    async with state_nodes(tmp_path, 2, voters=1) as (voter, node):
+        await node.service.in_cluster.wait()
+        assert not node.service.is_voter(node.id)
+        [host] = World(0, nodes=1, machines=1).nodes
+        engine = Failover(node.service.store, node.id, host, lambda: "", host.now)
+        network = node.trust.network
+        orchestration = Orchestration(
+            OrchestrationSettings(), VmSettings(), None, None, None, network, None
+        )
+        orchestration._parts, orchestration.failover = object(), engine
+        units = {
+            one.name: SimpleNamespace(name=one.name, phase=one.phase, serving=True, component=one)
+            for one in (network, orchestration)
+        }
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(engine.run)
+            await until(lambda: not engine.why_unprotected("vm-0"))
+            voter.service.server.drain()  # or the session ends only with the open watch
+            await drain(SimpleNamespace(units=units))
+            nursery.cancel_scope.cancel()
+        assert not network.sessions()
+        beat = await voter.service.store.get(HEARTBEAT_PREFIX + node.id)
+        assert beat.value.endswith(f" {SHUTDOWN_LEASE_SECONDS:g}".encode())

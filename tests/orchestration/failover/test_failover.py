@@ -1,0 +1,250 @@
+"""A machine survives its node, with real QEMUs and a real etcd. Nodes are lost in real time, most of which is
+waiting."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from bench.servers.etcd import EtcdCluster
+from novacron.cluster.state.client import StateClient
+from novacron.cluster.state.etcd.connection import Address
+from novacron.cluster.state.etcd.engine import EtcdEngine, init_state
+from novacron.cluster.state.etcd.member import Member
+from novacron.orchestration.failover.engine import SPEC_PREFIX
+from novacron.orchestration.requests import DeleteVm, EditVm
+from novacron.orchestration.vms.locks import locked_volume
+from novacron.vm.errors import VmConflictError, VmUnavailableError
+from novacron.vm.storage import pool_identity
+from tests.orchestration.qemu_host import Host, create, disk_path, state, until
+from tests.orchestration.replicas import content, next_round, write
+from tests.orchestration.sharing import following, state_of
+from tests.orchestration.twins import Switchboard
+
+
+class SharingNode:
+    """A node with its own way to the shared state, which can be cut."""
+
+    def __init__(self, name, root, pool, board, etcd):
+        self.name = name
+        self.cut = False
+        self.host = Host(root)
+        self.host.peers = board.node(name)
+        self.host.vm |= {"pools": {"team": str(pool)}, "shared_pools": ("team",)}
+        self.members = [Member(Address(member.client)) for member in etcd.members]
+        engines = [EtcdEngine(member) for member in self.members]
+        store = StateClient(name, lambda: [] if self.cut else engines)
+        service = SimpleNamespace(store=store, outside=engines, in_cluster=trio.Event())
+        service.in_cluster.set()
+        service.network = SimpleNamespace(
+            members=SimpleNamespace(removed={}, removed_by_operator=(), name_of=str)
+        )
+        self.service = service
+        self.host.state = state_of(service)
+
+    async def run(self, task_status=trio.TASK_STATUS_IGNORED):
+        with trio.CancelScope() as self.scope:
+            async with following(self.host, self.service), self.host.running() as self.parts:
+                task_status.started()
+                await trio.sleep_forever()
+
+    def lose(self):
+        """The node, its launcher and its machines are gone in one moment."""
+        self.host.end()
+        self.scope.cancel()
+        self.host.peers.methods.clear()
+
+    def process(self, name="web"):
+        """What the kernel says of the machine's QEMU: T where it was stopped; None: there is none."""
+        for guest in self.parts.power.guests.values():
+            if guest.name == name and not guest.ended.is_set():
+                text = Path(f"/proc/{guest.process.pid}/stat").read_text()
+                return text[text.rindex(")") + 2]
+        return None
+
+    def runs(self):
+        return self.process() not in (None, "T") and state(self.parts, "web")["state"] == "running"
+
+
+@pytest.fixture(scope="module")
+def etcd():
+    with EtcdCluster(3) as cluster:
+        yield cluster
+
+
+@asynccontextmanager
+async def sharing(new_data_directory, tmp_path, etcd):
+    """Three nodes; the first has the machine web, which is to survive it."""
+    pool = tmp_path / "team"
+    pool.mkdir()
+    board = Switchboard()
+    nodes = [SharingNode(name, new_data_directory().root, pool, board, etcd) for name in "abc"]
+    await init_state(nodes[0].members[0])
+    store = (await nodes[0].host.state.service()).store
+    for entry in (await store.list("")).entries:
+        # Of the test before.
+        if entry.key.startswith(("beat/", "vm/", "c/")):
+            await store.delete(entry.key)
+    try:
+        async with trio.open_nursery() as nursery:
+            for node in nodes:
+                await nursery.start(node.run)
+            first = nodes[0].parts
+            await create(first, "web", pool="team", on_node_loss="restart", start=True)
+            machine = first.inventory.find_vm("web")
+            await until(lambda: not first.fence.exposed(machine), "sharing it")
+            yield nodes, nursery
+            nursery.cancel_scope.cancel()
+    finally:
+        for node in nodes:
+            node.host.end()
+            for member in node.members:
+                await member.aclose()
+
+
+async def until_shared(node, machine, holder):
+    """Wait until the others can read that *machine* runs, and where its replica is."""
+    store = (await node.host.state.service()).store
+    while True:
+        if entry := await store.get(SPEC_PREFIX + machine.id):
+            told = json.loads(entry.value)
+            if (told["holder"], told["machine"]["wanted"]) == (holder, "running"):
+                return
+        await trio.sleep(0.1)
+
+
+async def test_a_machine_runs_on_after_its_node_and_once_at_a_time(
+    new_data_directory, tmp_path, etcd
+):
+    async with sharing(new_data_directory, tmp_path, etcd) as (nodes, nursery):
+        lost, *others = nodes
+        # A second machine has its disk on that node alone, and a replica.
+        wanted = {"on_node_loss": "restart", "replicate_seconds": 3600}
+        db = await create(lost.parts, "db", **wanted)
+        await write(lost.parts, "write -P 1 0 64k")
+        replica = await next_round(lost.parts)
+        [holder] = [node for node in others if node.name == replica["node"]]
+        await until_shared(lost, db, holder=holder.name)
+        await write(lost.parts, "write -P 2 0 64k")
+        lost.lose()
+        await until(lambda: any(node.runs() for node in others), "a start on another node")
+        [second] = [node for node in others if node.runs()]
+        assert state(second.parts, "web")["taken_from"] == "a"
+        assert await locked_volume(second.parts.pools, second.parts.inventory.find_vm("web"))
+        await until(lambda: holder.process("db"), "a start from the replica")
+        assert state(holder.parts, "db")["taken_replica_at"] == replica["copied_at"]
+        [promoted, *_] = holder.parts.inventory.find_vm(db.id).disks
+        assert content(disk_path(holder.parts, promoted))[0] == 1
+        assert (await next_round(holder.parts))["node"] not in (lost.name, holder.name)
+
+        # The first node, back with what it had on record, leaves it there.
+        in_cluster = lost.service.in_cluster = trio.Event()
+        await nursery.start(lost.run)
+        # Restored without state/, it starts nothing before it has found the cluster's state.
+        await until(lambda: in_cluster.statistics().tasks_waiting, "the wait for the cluster")
+        with pytest.raises(VmUnavailableError):
+            await lost.parts.power.start(lost.parts.inventory.find_vm("web"))
+        in_cluster.set()
+        await until(lambda: not lost.parts.inventory.vms, "the end of the old record")
+        assert second.runs()
+        assert db.id not in lost.parts.power.guests | lost.parts.power.last_exit
+        [stale] = lost.host.root.glob("vm/pool/**/root*.qcow2")
+        assert ("trash" in stale.parts, content(stale)[0]) == (True, 2)
+        await holder.parts.vms.delete(DeleteVm(vm="db", force=True), "test")
+        await until(lambda: not holder.parts.vms.has("db"), "its deletion")
+
+
+async def test_without_the_shared_state_a_machine_stands_still_and_goes_on(
+    new_data_directory, tmp_path, etcd
+):
+    async with sharing(new_data_directory, tmp_path, etcd) as (nodes, _):
+        first = nodes[0]
+        for node in nodes:
+            node.cut = True
+        await until(lambda: first.process() == "T", "its pause")
+        for node in nodes:
+            node.cut = False
+        await until(first.runs, "its going on")
+        assert [len(node.parts.inventory.vms) for node in nodes] == [1, 0, 0]
+
+
+async def test_only_what_lies_in_shared_pools_can_restart_elsewhere(host):
+    async with host.running() as parts:
+        machine = await create(parts, "db", start=False)
+        assert machine.on_node_loss == "wait"
+        with pytest.raises(
+            VmConflictError, match="root lies in the pool local, which is not shared"
+        ):
+            await parts.vms.edit(EditVm(vm="db", on_node_loss="restart"))
+
+
+async def test_machines_that_are_lost_together_still_keep_away_from_each_other(host, tmp_path):
+    async with host.running(pools={"team": str(tmp_path)}, shared_pools=("team",)) as parts:
+        hosted, described = parts.swarm.failover._hosted, {}
+        for name, other in (("web", "db"), ("db", "web")):
+            machine = await create(parts, name, pool="team", on_node_loss="restart", start=False)
+            await parts.inventory.save(machine.model_copy(update={"away_from": (other,)}))
+            described[name] = hosted.encode_spec(machine.id)
+            await hosted.drop(machine.id)
+        ranks = await hosted.rank_vms(described, ())
+        assert ranks == {"web": 0, "db": "web is there, and keeps away from db"}
+
+
+async def test_no_vm_is_taken_over_from_a_different_pool_of_the_same_name(hosts, tmp_path):
+    for host in hosts:
+        (tmp_path / host.peers.name).mkdir()
+        host.vm |= {"pools": {"team": str(tmp_path / host.peers.name)}, "shared_pools": ("team",)}
+    async with hosts[0].running() as a:
+        vm = await create(a, "web", pool="team", on_node_loss="restart", start=False)
+        described = a.swarm.failover._hosted.encode_spec(vm.id)
+    del hosts[0].peers.board.nodes["a"]
+    async with hosts[1].running() as b:
+        await b.pools.accept(b.pools.get("team"))
+        # An old copy of the VM's files, which would start.
+        shutil.copytree(tmp_path / "a/machines", tmp_path / "b/machines", dirs_exist_ok=True)
+        with pytest.raises(VmUnavailableError, match="another identity"):
+            await b.swarm.failover._hosted.adopt(vm.id, described, "a")
+        assert not b.inventory.vms
+
+
+@pytest.mark.parametrize("probed", [True, False], ids=["probed", "never met"])
+@pytest.mark.parametrize("storage", ["same", "copy", "copy mounted later"])
+async def test_a_vm_fails_over_onto_its_pool_and_not_onto_a_copy(
+    hosts, tmp_path, monkeypatch, storage, probed
+):
+    original, mount = tmp_path / "original", tmp_path / "mount"
+    original.mkdir()
+    for host, path in zip(hosts, (original, mount), strict=False):
+        host.vm |= {"pools": {"team": str(path)}, "shared_pools": ("team",)}
+    if probed and storage != "copy mounted later":
+        # Stamps that mislead: a clone of the file system, or clients that disagree about times.
+        stamp = str if storage == "same" else lambda path: "1"
+        monkeypatch.setattr(pool_identity, "read_stamp", stamp)
+    async with hosts[0].running() as a:
+        vm = await create(a, "web", pool="team", on_node_loss="restart", start=False)
+        described = a.swarm.failover._hosted.encode_spec(vm.id)
+        if storage == "copy":
+            shutil.copytree(original, mount)
+        else:
+            mount.symlink_to(original)
+        if probed:
+            async with hosts[1].running() as b:
+                shared = await b.sharing_proofs.prove(b.pools.get("team"), "a")
+                assert shared == (storage != "copy")
+    del hosts[0].peers.board.nodes["a"]
+    if storage == "copy mounted later":
+        mount.unlink()
+        shutil.copytree(original, mount)
+    async with hosts[1].running() as b:
+        if storage != "same":
+            with pytest.raises(VmUnavailableError, match="pool accept team"):
+                await b.swarm.failover._hosted.adopt(vm.id, described, "a")
+            await b.pool_service.accept("team")
+        await b.swarm.failover._hosted.adopt(vm.id, described, "a")
+        assert vm.id in b.inventory.vms

@@ -1,0 +1,117 @@
+"""Whatever befalls the nodes, no machine runs twice, and in the end each runs."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+import trio
+
+from novacron.orchestration.failover.core import VmView, backoff_seconds, may_take_over
+from novacron.orchestration.failover.core import next_step as step
+from tests.orchestration.failover.simulation import World
+from tests.sampling import share
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", share(range(140), 35))
+def test_no_machine_runs_twice_and_each_runs_in_the_end(seed):
+    world = World(seed)
+
+    @world.play
+    async def story(nursery):
+        for _ in range(8):
+            # Never most of them at once: that is for a person.
+            async with trio.open_nursery() as troubles:
+                for node in world.random.sample(world.nodes, world.random.choice((1, 1, 2))):
+                    troubles.start_soon(world.trouble, node, nursery)
+            await trio.sleep(world.random.choice((0.0, 3.0, 20.0)))
+
+    print("faults:", *(what for _, what, _ in world.story if not what.startswith("end")))
+
+
+@pytest.mark.parametrize("orderly", [True, False])
+def test_a_node_may_be_cut_off_at_any_point_of_its_return(orderly):
+    async def story(world, messages, nursery):
+        first = world.nodes[0]
+        if orderly:
+            await first.failover.leave()
+        first.kill(host=False)
+        await trio.sleep(16)
+        nursery.start_soon(first.boot)
+        await world.cut(first, messages, 20)
+
+    for messages in range(6, 18):
+        world = World(messages, nodes=3, machines=1)
+        world.play(partial(story, world, messages))
+
+
+def test_a_node_that_was_back_from_an_orderly_stop_is_not_waited_for_again():
+    world = World(0, nodes=3, machines=1)
+    first = world.nodes[0]
+
+    @world.play
+    async def story(nursery):
+        await first.failover.leave()
+        first.kill(host=False)
+        nursery.start_soon(first.boot)
+        await trio.sleep(6)
+        first.kill(host=True)
+        assert await world.all_run(within=20)
+
+
+def test_a_node_with_a_full_disk_leaves_a_machine_to_the_next():
+    world = World(0, machines=1)
+
+    @world.play
+    async def story(nursery):
+        world.nodes[1].full = True
+        world.nodes[0].kill(host=True)
+        assert await world.all_run(within=30)
+        assert world.taken_from == {"vm-0": "node-0"}
+
+
+def test_a_node_that_is_back_learns_of_a_machine_that_was_taken_and_let_go_of_since():
+    world = World(0, machines=1)
+    first, second, *_ = world.nodes
+
+    @world.play
+    async def story(nursery):
+        first.kill(host=True)
+        await trio.sleep(30)
+        assert world.where("vm-0") == [second.id]
+        # From now on no other node may have it, and no record says whose it is.
+        world.waits.add("vm-0")
+        second.failover.notify_changed()
+        await trio.sleep(5)
+        assert not second.marks
+        nursery.start_soon(first.boot)
+        await trio.sleep(30)
+        assert world.where("vm-0") == [second.id]
+        assert not first.records
+
+
+@pytest.mark.parametrize(
+    ("seen", "next_step"),
+    [
+        (VmView(None, here=True), "none"),
+        (VmView(None, here=True, protected=True), "claim"),
+        (VmView(None, here=True, protected=True, busy=True), "none"),
+        (VmView("me", here=True, protected=True), "describe"),
+        (VmView("me", here=True, protected=True, described=True), "none"),
+        (VmView("me", here=True), "release"),
+        (VmView("me", here=False), "adopt"),
+        (VmView("other", here=False), "none"),
+        (VmView("other", here=True), "yield"),
+        (VmView("lost", here=True), "yield"),
+        (VmView("lost", here=False), "take"),
+        (VmView("", here=False), "take"),
+    ],
+)
+def test_each_case_has_its_step(seen, next_step):
+    assert step("me", seen, {"lost"}) == next_step
+
+
+def test_the_best_node_is_the_first_to_try_and_waits_longer_after_each_failure():
+    assert [may_take_over(rank, 3.0) for rank in range(3)] == [True, True, False]
+    assert [backoff_seconds(failures) for failures in (0, 1, 2, 50)] == [0, 10, 20, 600]

@@ -1,0 +1,196 @@
+"""A host with real QEMUs, without the node around it. Leaving it is the node's end; machines run on
+until the fixture ends them."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import subprocess
+from pathlib import Path
+
+import trio
+
+from guest.build import APPEND, build
+from novacron.config.schema import OrchestrationSettings, VmSettings
+from novacron.data_directory import DataDirectory
+from novacron.orchestration.cluster_services import ClusterServices
+from novacron.orchestration.parts import Parts
+from novacron.orchestration.peers import Node
+from novacron.orchestration.requests import (
+    CreateVm,
+    Execute,
+    OfTrashEntry,
+    RestoreSnapshot,
+    TakeSnapshot,
+)
+from tests.orchestration.twins import Switchboard
+from tests.vm.launching import end_processes
+
+MIB = 1024**2
+
+
+class Host:
+    """What several runs of a node on one data directory have in common."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.vm = {"reserved_disk_bytes": 0, "memory_overcommit": 10.0}
+        self.orchestration: dict[str, object] = {"restart_delay": 0.05}
+        self.peers = Switchboard().node(root.name)
+        self.state = None
+        """What stands in for the component that has the nodes' shared state."""
+
+    @contextlib.asynccontextmanager
+    async def running(self, **vm):
+        parts = Parts(
+            VmSettings(**self.vm | vm),
+            OrchestrationSettings(**self.orchestration),
+            DataDirectory(self.root),
+            self.peers,
+            self.peers.name,
+        )
+        own = Node(self.peers.name, self.peers.name)
+        opened = trio.Event()
+        settings = OrchestrationSettings(**self.orchestration)
+        company = trio.sleep_forever if self.state is None else trio.lowlevel.checkpoint
+        around = (self.state, company)
+        parts.swarm = ClusterServices(own, parts, self.peers, settings, str, opened.wait, *around)
+        parts.drains = parts.swarm.drains
+        await parts.open()
+        await parts.swarm.failover.open()
+        async with trio.open_nursery() as nursery:
+            await parts.discover(nursery)
+            opened.set()
+            nursery.start_soon(parts.swarm.failover.run)
+            await parts.agent.run(nursery, parts.swarm.failover.before_task)
+            nursery.start_soon(parts.drains.after_start)
+            try:
+                yield parts
+            finally:
+                nursery.cancel_scope.cancel()
+        await parts.close()
+
+    def end(self) -> None:
+        """Kill every machine, as a power cut does."""
+        end_processes(DataDirectory(self.root))
+
+
+def disk_path(parts, disk) -> Path:
+    return parts.pools.get(disk.pool).path / disk.file
+
+
+def vm_directory(parts, vm) -> Path:
+    return parts.pools.get(vm.pool).path / "machines" / vm.id
+
+
+async def ended(parts, task):
+    """The result of *task*, which must succeed."""
+    done = await parts.tasks.wait_ended(task.id)
+    assert done.state == "done", done.error
+    return done.result
+
+
+async def failure(parts, task):
+    """Why *task* failed, which it must."""
+    done = await parts.tasks.wait_ended(task.id)
+    assert done.state == "failed"
+    return done.error
+
+
+async def create(parts, name, **more):
+    """A machine whose firmware finds nothing to boot: enough for all that QEMU alone decides."""
+    wanted = CreateVm(**{"name": name, "memory_bytes": 64 * MIB, "disk_bytes": MIB, **more})
+    await ended(parts, await parts.vms.create(wanted, "test"))
+    return parts.inventory.find_vm(name)
+
+
+async def until(condition, what="it"):
+    """Wait for what happens in its own time."""
+    with trio.move_on_after(90):
+        while not condition():
+            await trio.sleep(0.02)
+        return
+    raise AssertionError(f"{what} did not happen")
+
+
+def state(parts, name):
+    return next(vm for vm in parts.vms.list() if vm["name"] == name)
+
+
+async def bring(parts, name, path, kind="boot", pool="local"):
+    """Have the node take the file *path* as an image."""
+
+    async def chunks():
+        with open(path, "rb") as file:
+            while data := file.read(MIB):
+                yield data
+
+    return await ended(parts, await parts.images.receive(name, kind, "", 0, pool, "test", chunks()))
+
+
+async def boot(parts, name="web", **more):
+    """A machine with the small guest, whose agent answers."""
+    if not parts.inventory.images:
+        kernel, initrd = await trio.to_thread.run_sync(build, print)
+        await bring(parts, "kernel", kernel)
+        await bring(parts, "initrd", initrd)
+    wanted = {"kernel": "kernel", "initrd": "initrd", "append": APPEND}
+    wanted |= {"memory_bytes": 256 * MIB, **more}
+    machine = await create(parts, name, **wanted)
+    await answering(parts, name)
+    return machine
+
+
+async def boot_with_disk(parts, name="web", **more):
+    """The same with a file system on its first disk, mounted at /mnt."""
+    machine = await boot(parts, name, **{"disk_bytes": 64 * MIB, **more})
+    await shell(parts, "mke2fs /dev/vda && mkdir -p /mnt && mount /dev/vda /mnt", name)
+    return machine
+
+
+async def answering(parts, name="web"):
+    """Wait for the agent of a guest that starts."""
+    guest = parts.power.guests[parts.inventory.find_vm(name).id]
+    with trio.fail_after(150):
+        while not await guest.agent.ping():
+            await trio.sleep(0.1)
+
+
+async def run(parts, name, *command, data=None):
+    """What *command* printed in the guest, where it must succeed."""
+    done = await parts.vms.execute(Execute(vm=name, command=command, input=data))
+    assert done["exit_code"] == 0, done
+    return done["stdout"]
+
+
+async def shell(parts, text, name="web"):
+    """What *text* printed in the guest's shell, where it must succeed."""
+    return (await run(parts, name, "sh", "-c", text)).strip()
+
+
+def layers(parts, name="web"):
+    """The disk's name for each of its qcow2 files, which must all be sound."""
+    machine = parts.inventory.find_vm(name)
+    found = sorted(vm_directory(parts, machine).glob("*.qcow2"))
+    for file in found:
+        command = ["qemu-img", "check", "-U", "-f", "qcow2", file]
+        checked = subprocess.run(command, capture_output=True, text=True)
+        assert checked.returncode in (0, 3), checked.stdout + checked.stderr
+    return [re.split("[_.]", file.name)[0] for file in found]
+
+
+async def take(parts, name, **more):
+    wanted = TakeSnapshot(vm="web", name=name, **more)
+    return await ended(parts, await parts.vms.snapshot(wanted, "test"))
+
+
+async def restore(parts, name):
+    wanted = RestoreSnapshot(vm="web", snapshot=name)
+    return await ended(parts, await parts.vms.restore(wanted, "test"))
+
+
+async def empty_trash(parts):
+    """Purge every entry, and wait until their space is freed."""
+    await until(lambda: not parts.tasks.list("active"), "the end of all tasks")
+    for entry in parts.trash_store.entries():
+        await ended(parts, await parts.trash.purge(OfTrashEntry(entry=entry.id), "test"))

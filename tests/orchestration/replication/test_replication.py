@@ -1,0 +1,335 @@
+"""Replicas, with real QEMUs. ``test_failover.py`` has a machine go on from one."""
+
+from __future__ import annotations
+
+import json
+from contextlib import AsyncExitStack
+from unittest.mock import AsyncMock
+
+import pytest
+import trio
+
+from novacron.orchestration.failover.hosted import Description
+from novacron.orchestration.replication import blocks, service
+from novacron.orchestration.requests import (
+    AddDisk,
+    CloneReplica,
+    DeleteSnapshot,
+    DeleteVm,
+    EditVm,
+    MigrateVm,
+    RemoveDisk,
+    ResizeDisk,
+    RestoreSnapshot,
+    StopVm,
+    TakeSnapshot,
+)
+from novacron.vm.errors import VmConflictError
+from novacron.vm.live.point_in_time import data_disks
+from novacron.vm.storage import replica_files, volumes
+from tests.orchestration.qemu_host import (
+    MIB,
+    Host,
+    bring,
+    create,
+    disk_path,
+    ended,
+    state,
+    until,
+)
+from tests.orchestration.replicas import content, hurry, next_round, write
+
+BLOCK = blocks.BLOCK_BYTES
+HOURLY = {"replicate_seconds": 3600, "disk_bytes": 4 * MIB}
+
+
+@pytest.fixture(autouse=True)
+def without_pauses(monkeypatch):
+    monkeypatch.setattr(service, "POLL_INTERVAL_SECONDS", 0.02)
+    monkeypatch.setattr(service, "BACKOFF_SECONDS", 0.05)
+    monkeypatch.setattr(service, "MAX_BACKOFF_SECONDS", 0.2)
+
+
+def disks(parts, name="db"):
+    machine = parts.inventory.find_vm(name)
+    return {disk.name: content(disk_path(parts, disk)) for disk in data_disks(machine)}
+
+
+async def replica(parts):
+    """The disks that the machine would go on from."""
+    replica_store = parts.swarm.replication.replica_store
+    [last] = replica_store.rounds()
+    async with replica_store.open_replica(last.machine) as (machine, _):
+        pool = parts.pools.get("local")
+        return {
+            disk.name: content(pool.path_of(replica_files.replica_file(machine.id, disk)))
+            for disk in data_disks(machine)
+        }
+
+
+def held_files(parts):
+    return list(parts.pools.get("local").path.glob("replicas/*/*"))
+
+
+async def do(parts, action, request):
+    return await ended(parts, await action(request, "test"))
+
+
+async def test_a_replica_follows_its_disks_and_only_changes_are_sent(hosts):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+
+        async def sent():
+            found = (await next_round(a))["sent_bytes"]
+            assert await replica(b) == disks(a)
+            return found
+
+        await create(a, "db", **HOURLY)
+        assert await sent() == 0
+        await write(a, "write -P 1 0 2M")
+        assert await sent() == 2 * MIB
+        # The same bytes again: only QEMU's bitmap knows of them, a comparison would send nothing.
+        await write(a, "write -P 1 512 512")
+        await write(a, "discard 1M 128k")
+        assert await sent() == BLOCK
+
+        await do(a, a.vms.snapshot, TakeSnapshot(vm="db", name="one", memory=False))
+        assert await sent() == 0
+        await do(a, a.vms.snapshot, TakeSnapshot(vm="db", name="two", memory=False))
+        await write(a, "write -P 2 3M 4k")
+        await do(a, a.vms.delete_snapshot, DeleteSnapshot(vm="db", snapshot="two"))
+        await do(a, a.vms.resize_disk, ResizeDisk(vm="db", disk="root", size_bytes=20 * MIB))
+        await do(a, a.vms.add_disk, AddDisk(vm="db", name="data", size_bytes=MIB))
+        await write(a, "write -P 3 9M 10M")
+        await write(a, "write -P 4 0 4k", "data")
+        await sent()
+
+        await write(a, "write -z 9M 1M")
+        await do(a, a.vms.stop, StopVm(vm="db", force=True))
+        assert await sent() == 0
+        await do(a, a.vms.remove_disk, RemoveDisk(vm="db", disk="data"))
+        await do(a, a.vms.restore, RestoreSnapshot(vm="db", snapshot="one"))
+        await sent()
+        assert len(held_files(b)) == 1
+
+        await a.vms.edit(EditVm(vm="db", replicate_seconds=0))
+        await until(lambda: not held_files(b), "its removal")
+
+
+class Gate:
+    """Holds rounds up between their first and their second disk."""
+
+    def __init__(self, monkeypatch):
+        self.wait_connected, self.opened = trio.Event(), trio.Event()
+        self.breaks = False
+        send = blocks.Sender.send
+
+        async def held(sender, number, view):
+            if number:
+                self.wait_connected.set()
+                await self.opened.wait()
+                if self.breaks:
+                    raise trio.BrokenResourceError("the line is cut")
+            await send(sender, number, view)
+
+        monkeypatch.setattr(blocks.Sender, "send", held)
+
+    async def catch(self, parts):
+        self.wait_connected, self.opened = trio.Event(), trio.Event()
+        await hurry(parts)
+        await self.wait_connected.wait()
+
+
+async def two_disks(parts):
+    await create(parts, "db", **HOURLY)
+    await do(parts, parts.vms.add_disk, AddDisk(vm="db", name="data", size_bytes=MIB))
+    await next_round(parts)
+
+
+async def write_both(parts, byte):
+    for disk in ("root", "data"):
+        await write(parts, f"write -P {byte} 0 4k", disk)
+        await write(parts, f"write -P {byte} {byte * BLOCK} 4k", disk)
+    return disks(parts)
+
+
+@pytest.mark.slow
+async def test_a_replica_shows_one_moment_however_a_round_ends(hosts, monkeypatch):
+    async with hosts[1].running() as b:
+        async with hosts[0].running() as a:
+            await two_disks(a)
+            gate = Gate(monkeypatch)
+
+            # The guest writes on while a round hangs, and nothing of that is in it.
+            first, before = await write_both(a, 1), state(a, "db")["replica"]
+            await gate.catch(a)
+            await write_both(a, 2)
+            gate.opened.set()
+            await until(lambda: state(a, "db")["replica"] != before, "the round's end")
+            assert await replica(b) == first
+
+            gate.breaks = True
+            await hurry(a)
+            await until(lambda: "the line is cut" in state(a, "db")["replica"]["why"], "the cut")
+            assert await replica(b) == first
+            gate.breaks = False
+
+            # A task does not wait for a round; then the node dies in one, without tidying up.
+            await gate.catch(a)
+            await do(a, a.vms.resize_disk, ResizeDisk(vm="db", disk="data", size_bytes=2 * MIB))
+            await gate.catch(a)
+            last = await write_both(a, 3)
+            a.swarm.replication._release_point_in_time = AsyncMock()
+        assert await replica(b) == first
+        gate.opened.set()
+        async with hosts[0].running() as a:
+            assert (await next_round(a))["why"] == ""
+            assert await replica(b) == last
+            await until(lambda: not list(hosts[0].root.rglob("*.scratch")), "tidying up")
+
+
+async def test_a_holder_that_dies_between_two_disks_has_the_whole_round(hosts, monkeypatch):
+    async with hosts[0].running() as a:
+        with monkeypatch.context() as patch:
+            async with hosts[1].running() as b:
+                await two_disks(a)
+                await replica(b)
+                fold, died = replica_files.commit, trio.Event()
+
+                async def fold_one(pool, file):
+                    if "data." in file:
+                        died.set()
+                        raise OSError("the power is gone")
+                    await fold(pool, file)
+
+                patch.setattr(replica_files, "commit", fold_one)
+                wanted = await write_both(a, 1)
+                await next_round(a)
+                await died.wait()
+        async with hosts[1].running() as b:
+            assert await replica(b) == wanted
+
+
+async def test_a_replica_follows_its_machine_and_leaves_a_node_that_fails(
+    hosts, new_data_directory, monkeypatch
+):
+    hosts.append(Host(new_data_directory().root))
+    hosts[2].peers = hosts[0].peers.board.node("c")
+    async with AsyncExitStack() as stack:
+        a, b, c = [await stack.enter_async_context(host.running()) for host in hosts]
+        await create(a, "db", **HOURLY)
+        await write(a, "write -P 1 0 1M")
+        before = await next_round(a)
+        assert before["node"] == "b"
+        during_rounds = []
+
+        def note_replica(*place):
+            if place == ("vm.replica", "stream") and c.vms.has("db"):
+                during_rounds.append(state(c, "db")["replica"])
+
+        hosts[0].peers.board.passing = note_replica
+        await do(a, a.migration.migrate, MigrateVm(vm="db", to="c"))
+        await until(
+            lambda: (state(c, "db")["replica"]["copied_at"] or 0) > before["copied_at"],
+            "a round from there",
+        )
+        assert during_rounds[0] == before
+        assert state(c, "db")["replica"].items() >= {"node": "b", "sent_bytes": 0}.items()
+
+        await do(c, c.migration.migrate, MigrateVm(vm="db", to="b"))
+        assert (await next_round(b))["node"] == "a"
+        await until(lambda: not held_files(b), "the end of the replica beside its machine")
+
+        monkeypatch.setattr(a.pools, "_reserved_bytes", 2**60)
+        await hurry(b)
+        await until(lambda: "too little space" in state(b, "db")["replica"]["why"], "a refusal")
+        monkeypatch.setattr(service, "REASSIGN_SECONDS", 0)
+        await until(lambda: not held_files(a), "the end of the old replica")
+        assert await replica(c) == disks(b)
+
+        await do(b, b.vms.delete, DeleteVm(vm="db", force=True))
+        await until(lambda: not held_files(c), "its end with the machine")
+
+
+async def test_a_replica_has_all_that_its_machine_starts_from(hosts, tmp_path, monkeypatch):
+    # Nothing is started: any file will do for the firmware.
+    for module in ("orchestration.vms.provisioner", "vm.devices.firmware"):
+        monkeypatch.setattr(
+            f"novacron.{module}.firmware", lambda: (__file__, __file__), raising=False
+        )
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        for name, kind in (("base", "disk"), ("kernel", "boot")):
+            (tmp_path / name).write_bytes((name.encode().ljust(510, b"\0") + b"\x55\xaa") * 2048)
+            await bring(a, name, tmp_path / name, kind)
+        parts = {"image": "base", "kernel": "kernel", "firmware": "uefi"}
+        machine = await create(a, "db", start=False, **parts, **HOURLY)
+        a.pools.get("local").path_of(volumes.variables_file(machine.id)).write_bytes(b"boot order")
+        await next_round(a)
+        with pytest.raises(VmConflictError, match="the replica of db"):
+            await b.images.delete("kernel")
+
+        await do(b, b.swarm.replicas.clone, CloneReplica(replica="db", name="db-2"))
+        clone, pool = b.inventory.find_vm("db-2"), b.pools.get("local")
+        assert disks(b, "db-2") == disks(a)
+        assert clone.kernel == b.inventory.image("kernel").id
+        assert pool.path_of(volumes.variables_file(clone.id)).read_bytes() == b"boot order"
+        assert all(disk_path(b, disk).exists() for disk in clone.disks)
+
+        await b.swarm.replicas.delete("db")
+        assert (await next_round(a))["sent_bytes"] == MIB
+
+
+async def test_no_replica_is_kept_in_a_pool_that_both_nodes_mount(hosts, tmp_path):
+    pools = {"team": str(tmp_path)}
+    async with hosts[0].running(pools=pools) as a, hosts[1].running(pools=pools) as b:
+        await create(a, "db", start=False, pool="team", **HOURLY)
+        await next_round(a)
+        assert await replica(b) == disks(a)
+        assert not list(tmp_path.glob("replicas/*"))
+
+
+async def test_what_stands_against_a_replica_is_said(host, tmp_path_factory):
+    shared = {"pools": {"team": str(tmp_path_factory.mktemp("team"))}, "shared_pools": ("team",)}
+    async with host.running(**shared) as parts:
+        await create(parts, "db", start=False, on_node_loss="restart", **HOURLY)
+        await until(lambda: "no other node" in state(parts, "db")["replica"]["why"], "a reason")
+        assert state(parts, "db")["exposed"] == "no other node has a replica of it yet"
+        assert parts.swarm.failover.fencing_limits()["not_fenced_against"]
+        with pytest.raises(VmConflictError, match="cannot restart on another node"):
+            await parts.vms.edit(EditVm(vm="db", replicate_seconds=0))
+        with pytest.raises(VmConflictError, match="both a replica and files in the pool team"):
+            await parts.vms.add_disk(AddDisk(vm="db", name="d", size_bytes=1, pool="team"), "")
+
+
+async def test_a_holder_of_an_older_release_cannot_take_over_a_vm_with_a_newer_spec(hosts):
+    async with hosts[0].running() as a, hosts[1].running():
+        del hosts[1].peers.methods["vm.spec_version"]
+        await create(a, "db", start=False, **HOURLY)
+        assert (await next_round(a))["node"] == "b"
+        await a.vms.edit(EditVm(vm="db", protect=True))
+        described = Description(machine=a.inventory.find_vm("db"), holder="b").encode()
+        assert json.loads(described)["holder"] == ""
+        assert Description.decode(described).holder == "b"
+        await hurry(a)
+        await until(lambda: "spec version" in state(a, "db")["replica"]["why"], "the refusal")
+        assert state(a, "db")["replica"]["node"] is None
+
+
+async def test_rounds_do_not_list_the_block_nodes_and_leave_no_bitmaps_behind(hosts, monkeypatch):
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        guest = a.power.guests[(await create(a, "db", **HOURLY)).id]
+        await do(a, a.vms.add_disk, AddDisk(vm="db", name="data", size_bytes=MIB))
+        await next_round(a)
+        await do(a, a.vms.snapshot, TakeSnapshot(vm="db", name="one", memory=False))
+        await next_round(a)
+        monkeypatch.setattr(guest, "execute", AsyncMock(wraps=guest.execute))
+        for byte in (1, 2):
+            await write(a, f"write -P {byte} 0 4k")
+            await next_round(a)
+        assert await replica(b) == disks(a)
+        asked = {call.args[0] for call in guest.execute.call_args_list}
+        assert "transaction" in asked
+        assert asked.isdisjoint({"query-named-block-nodes", "query-block"})
+        await hurry(a)
+        nodes = await guest.execute("query-named-block-nodes", {"flat": True})
+        names = {one.get("name") for node in nodes for one in node.get("dirty-bitmaps", ())}
+        assert len(names - {None, "changed"}) <= 2

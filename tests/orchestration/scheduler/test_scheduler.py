@@ -1,0 +1,291 @@
+"""Machines are made, found a place for and spread, with real hosts that pass calls on to each other."""
+
+import subprocess
+import sys
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+import trio
+
+from novacron.api.forwarded import ForwardedCalls
+from novacron.api.rest.router import Router
+from novacron.api.websocket.streams import Streams
+from novacron.data_directory import DataDirectory
+from novacron.errors import RemoteProtocolError
+from novacron.ml.component import Ml
+from novacron.orchestration.hosts.forwarder import PeerUnansweredError
+from novacron.orchestration.hosts.status import HostStatus, PoolSpace
+from novacron.orchestration.requests import (
+    CreateVm,
+    DeleteVm,
+    DrainNode,
+    OfVm,
+    Rebalance,
+    WatchTask,
+)
+from novacron.orchestration.scheduler.baseline import common_model
+from novacron.orchestration.scheduler.candidates import build_fleet, host_of, need_of
+from novacron.placement.processors import BASE, LEVELS, highest_model
+from novacron.security import Principal, Role
+from novacron.vm.errors import VmCapacityError, VmConflictError, VmNotFoundError
+from novacron.vm.spec import Disk, Vm
+from tests.orchestration.qemu_host import MIB, Host, bring, create, ended, state, until
+from tests.orchestration.twins import Switchboard
+
+ANN = Principal("token", "ann", Role.OPERATOR)
+
+
+class Audit:
+    async def append(self, **record):
+        """What is on record is tested with the API."""
+
+
+@pytest.fixture
+async def pair(new_data_directory):
+    """Two hosts that run, a and b."""
+    board = Switchboard()
+    hosts = []
+    for name in "ab":
+        host = Host(new_data_directory().root)
+        host.peers = board.node(name)
+        hosts.append(host)
+    async with hosts[0].running() as a, hosts[1].running() as b:
+        for host, parts in zip(hosts, (a, b), strict=True):
+            names = ("machines", "images", "tasks", "migration")
+            known = {name: getattr(parts, name) for name in names} | vars(parts.swarm)
+            services = SimpleNamespace(orchestration=SimpleNamespace(available=True, **known))
+            ForwardedCalls(Router(services).operations, Streams(services), Audit(), host.peers)
+        yield a, b
+    for host in hosts:
+        host.end()
+
+
+async def made(parts, name, **more):
+    """Make a machine that does nothing, from the host *parts*, and wait for it."""
+    wanted = CreateVm(**{"name": name, "memory_bytes": 64 * MIB, "disk_bytes": MIB, **more})
+    scheduler, forwarder = parts.swarm.scheduler, parts.swarm.forwarder
+    task = (await scheduler.create(wanted, "ann", ANN, here=False))["task"]
+    watch = WatchTask(task=task["id"], wait=20)
+    owner = await forwarder.find_owner(watch, ANN)
+    if owner is None:
+        return await ended(parts, SimpleNamespace(id=task["id"]))
+    with trio.fail_after(60):
+        while task["state"] not in ("done", "failed"):
+            task = await forwarder.forward(owner, "task.read", watch, ANN, extra_seconds=20)
+    assert task["state"] == "done", task["error"]
+    return task["result"]
+
+
+def names(parts):
+    return [vm["name"] for vm in parts.vms.list()]
+
+
+@pytest.fixture
+def disk(tmp_path):
+    subprocess.run(["qemu-img", "create", "-q", "-f", "qcow2", tmp_path / "disk", "4M"], check=True)
+    return tmp_path / "disk"
+
+
+async def test_a_machine_and_its_image_go_where_there_is_room(pair, disk):
+    a, b = pair
+    await bring(a, "debian-12", disk, "disk")
+    await a.admission.cordon("new disks")
+    result = await made(a, "db", image="debian-12", disk_bytes=None)
+    assert result["vm"]["name"] == "db"
+    assert (names(a), names(b)) == ([], ["db"])
+    assert state(b, "db")["image"] == "debian-12"
+    assert [image.sha256 for image in b.inventory.images.values()] == [
+        image.sha256 for image in a.inventory.images.values()
+    ]
+    # The second one finds it there.
+    await made(a, "db-2", image="debian-12", disk_bytes=None, start=False)
+    assert [task["kind"] for task in b.tasks.list()].count("vm.fetch") == 1
+
+
+async def test_machines_keep_together_and_apart(pair):
+    a, b = pair
+    await create(b, "web")
+    await made(a, "db", near=("WEB",))
+    await made(a, "web-2", away_from=("web",))
+    assert (names(a), names(b)) == (["web-2"], ["db", "web"])
+    assert state(a, "web-2")["away_from"] == ["web"]
+    placement = await b.swarm.scheduler.plan(OfVm(vm="web"))
+    assert (placement["node"], placement["decided_by"]) == ("b", "room")
+    [unfit] = placement["excluded"]
+    assert unfit["why"] == "web-2 is there, and keeps away from web"
+    with pytest.raises(VmConflictError, match="web is here, and the two keep away from each other"):
+        await b.vms.create(CreateVm(name="x", disk_bytes=MIB, away_from=("web",)), "ann")
+
+
+async def test_a_host_can_be_emptied_although_machines_are_to_be_apart(pair):
+    a, b = pair
+    await create(a, "web", start=False)
+    await create(b, "db", start=False, away_from=("web",))
+    [move] = (await a.drains.plan(DrainNode()))["moves"]
+    assert (move["vm"], move["node"]) == ("web", "b")
+    assert "beside a machine that it is to be apart from" in move["why"]
+
+
+async def test_what_no_host_can_take_is_refused_with_the_reason_of_each(pair):
+    a, b = pair
+    await create(b, "web", start=False)
+    with pytest.raises(VmConflictError, match="b has it"):
+        await made(a, "Web")
+    with pytest.raises(VmNotFoundError, match="there is no virtual machine wep"):
+        await made(a, "db", near=("wep",))
+    with pytest.raises(VmNotFoundError, match="there is no image plan9"):
+        await made(a, "db", image="plan9")
+    await b.admission.cordon("new disks")
+    with pytest.raises(VmCapacityError) as caught:
+        await made(a, "db", where={"rack": "2"})
+    assert caught.value.why == "a: its label rack is not set, not 2; b: it is cordoned: new disks"
+
+
+async def test_what_is_bound_to_a_host_stays_there(pair):
+    a, _ = pair
+    await a.admission.cordon("")
+    port = {"host_port": 8080, "guest_port": 80}
+    plan = await a.swarm.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB, publish=(port,)))
+    assert plan["excluded"][1]["why"] == "it is to be on another node"
+    everywhere = port | {"host_address": "0.0.0.0"}
+    wanted = CreateVm(name="x", disk_bytes=MIB, publish=(everywhere,))
+    assert (await a.swarm.scheduler.plan_new(wanted))["node"] == "b"
+
+
+async def test_machines_go_where_others_are_expected_to_stay(pair, tmp_path):
+    a, b = pair
+    await create(a, "job")
+    old = await create(b, "db")
+    await b.inventory.save(old.model_copy(update={"created_at": old.created_at - 90 * 86400}))
+    wanted = CreateVm(name="x", disk_bytes=MIB, memory_bytes=64 * MIB)
+    assert (await a.swarm.scheduler.plan_new(wanted))["node"] == "a"
+
+    a.predictor.ml = Ml(DataDirectory(tmp_path), SimpleNamespace(warn=pytest.fail), None)
+    a.predictor.ml.available = True
+    plan = await a.swarm.scheduler.plan_new(wanted)
+    assert (plan["node"], plan["decided_by"]) == ("b", "lifetime")
+    assert (await a.drains.plan(DrainNode()))["moves"][0]["node"] == "b"
+
+    await ended(b, await b.vms.delete(DeleteVm(vm="db", force=True), "ann"))
+    [(_, seconds, deleted)] = await b.predictor.lifetimes()
+    assert (round(seconds / 86400), deleted) == (90, True)
+
+
+async def test_a_host_that_refuses_is_not_the_last_word(pair):
+    a, b = pair
+    plan = await a.swarm.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB))
+    assert (plan["node"], plan["decided_by"]) == ("a", "order")
+    # Nobody knows that before it is asked.
+    a.admission.cpu_limit = 0
+    await made(a, "x")
+    assert (names(a), names(b)) == ([], ["x"])
+
+
+async def test_no_second_host_is_asked_after_an_incident_on_the_first(pair, monkeypatch):
+    a, b = pair
+    plan = await a.swarm.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB))
+    assert plan["node"] == "a"
+    incident = AsyncMock(side_effect=RemoteProtocolError("an unexpected error"))
+    monkeypatch.setattr(a.swarm.scheduler, "_create_here", incident)
+    with pytest.raises(RemoteProtocolError):
+        await made(a, "x")
+    assert names(b) == []
+
+
+async def test_machines_are_spread_and_each_move_has_its_cost_and_gain(pair, monkeypatch):
+    a, b = pair
+    for name in ("one", "two"):
+        await create(b, name)
+    plan = await a.swarm.rebalancer.plan(Rebalance(even=True), ANN)
+    [move] = plan["moves"]
+    assert (move["from_node"], move["to_node"], move["live"]) == ("b", "a", True)
+    assert move["gain"] == pytest.approx(1 / b.admission.cpus, abs=0.01)
+    assert move["bytes"] > 0
+    assert names(a) == []
+    ask, asked, unanswered = a.swarm.forwarder.forward, [], {"vm.migrate", "task.read"}
+
+    async def loses_one_of_each(node, operation, *arguments, **options):
+        asked.append(operation)
+        if operation in unanswered:
+            unanswered.remove(operation)
+            raise PeerUnansweredError("b did not answer")
+        return await ask(node, operation, *arguments, **options)
+
+    monkeypatch.setattr(a.swarm.forwarder, "forward", loses_one_of_each)
+    monkeypatch.setattr("novacron.orchestration.hosts.restarts.RETRY_SECONDS", 0.0)
+    # A migration that may be under way ends the task; a read is repeated.
+    task = await a.swarm.rebalancer.start(Rebalance(even=True), "ann", ANN)
+    assert (await a.tasks.wait_ended(task.id)).error["code"] == "vm.unresponsive"
+    assert asked.count("vm.migrate") == 1
+    task = await a.swarm.rebalancer.start(Rebalance(even=True), "ann", ANN)
+    result = await ended(a, task)
+    assert (asked.count("vm.migrate"), result["failed"]) == (2, [])
+    assert [one["vm"] for one in result["moves"]] == [move["vm"]]
+    assert len(names(a)) == len(names(b)) == 1
+    plan = await a.swarm.rebalancer.plan(Rebalance(), ANN)
+    assert plan == {"moves": [], "refused": []}
+
+
+async def test_a_host_alone_asks_nobody_and_decides_nothing(host, monkeypatch):
+    async with host.running() as parts:
+        monkeypatch.setattr("novacron.orchestration.scheduler.service.build_fleet", None)
+        await made(parts, "web")
+        await made(parts, "db", near=("web",), start=False)
+        assert names(parts) == ["db", "web"]
+        with pytest.raises(VmNotFoundError, match="wep"):
+            await made(parts, "x", away_from=("wep",))
+        await ended(parts, await parts.vms.delete(DeleteVm(vm="db"), "ann"))
+
+
+@pytest.mark.slow
+async def test_a_host_that_stays_too_full_parts_with_a_machine(pair, monkeypatch):
+    a, b = pair
+    await create(a, "one")
+    await create(a, "two")
+    monkeypatch.setattr(a.swarm.rebalancer, "_fill_to", 0.0)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(a.swarm.rebalancer.run, 0.4)
+        await until(lambda: len(names(b)) == 1 == len(names(a)), "a move")
+        await trio.sleep(0.8)
+        nursery.cancel_scope.cancel()
+    assert len(names(a)) == 1
+    assert [task["caller"] for task in a.tasks.list() if task["kind"] == "vm.migrate"] == ["node"]
+
+
+def test_numpy_is_imported_when_something_is_placed():
+    modules = "novacron.orchestration.component, novacron.orchestration.cluster_services"
+    looked = f"import sys, {modules}; sys.exit('numpy' in sys.modules)"
+    assert subprocess.run([sys.executable, "-c", looked]).returncode == 0
+
+
+async def test_a_machine_for_a_named_node_sees_the_common_processor_too(pair, monkeypatch):
+    a, _ = pair
+    for parts, level in zip(pair, LEVELS, strict=True):
+        status = (await parts.swarm.host.status())._replace(accelerator="kvm", cpu_features=level)
+        monkeypatch.setattr(parts.swarm.host, "status", AsyncMock(return_value=status))
+    wanted = CreateVm(name="db", disk_bytes=MIB, start=False)
+    await a.tasks.wait_ended(
+        (await a.swarm.scheduler.create(wanted, "ann", ANN, here=True))["task"]["id"]
+    )
+    assert a.inventory.find_vm("db").cpu_model == highest_model([set(LEVELS[1])])
+
+
+def test_new_machines_see_a_processor_that_all_hosts_have():
+    new = HostStatus("a", "a", "0.2.0", accelerator="kvm", cpu_features=LEVELS[0])
+    old = new._replace(cpu_features=LEVELS[1])
+    assert common_model([new, old]) == highest_model([set(LEVELS[1])])
+    for unsure in (None, new._replace(accelerator="tcg"), new._replace(accelerator="")):
+        assert common_model([new, unsure]) == BASE
+
+
+@pytest.mark.parametrize(("shared", "best"), [(False, "b"), (True, "a")])
+async def test_a_machine_stays_with_its_disks_unless_others_have_them_as_well(shared, best):
+    pools = [PoolSpace("team", shared, 2**40, 2**40)]
+    room = {"memory_limit_bytes": 2**34, "cpus": 8, "cpus_limit": 8, "pools": pools}
+    a, b = (HostStatus(name, name, "0.2.0", **room) for name in "ab")
+    disk = Disk(name="root", pool="team", file="root", size_bytes=2**30, slot=10)
+    machine = Vm(name="db", memory_bytes=2**30, disks=(disk,))
+    hosts = await build_fleet([host_of(a, ()), host_of(b, ())], 1.0)
+    decision = hosts.decide(need_of(machine, b, runs=False))
+    assert (decision.host.name, decision.decided_by) == (best, "order" if shared else "fetching")

@@ -1,0 +1,67 @@
+"""A host that shuts down hands over the machines that are marked for it."""
+
+from __future__ import annotations
+
+import pytest
+
+from novacron.orchestration.requests import DrainNode
+from tests.orchestration.qemu_host import create, ended, failure, until
+
+
+async def shut_down(parts):
+    task = await parts.drains.drain(DrainNode(for_shutdown=True), "test")
+    return (await ended(parts, task))["moved"]
+
+
+@pytest.mark.slow
+async def test_marked_machines_leave_and_come_back_unless_an_operator_has_cordoned(hosts):
+    async with hosts[1].running() as b:
+        async with hosts[0].running() as a:
+            await create(a, "plain")
+            await create(a, "stopped", on_host_shutdown="migrate", start=False)
+            assert await shut_down(a) == []
+            await create(a, "web", on_host_shutdown="migrate")
+        async with hosts[0].running() as a:
+            assert not b.inventory.vms
+            await a.power.guests[a.inventory.find_vm("web").id].wait_connected(60)
+            assert await shut_down(a) == ["web"]
+            assert a.admission.view([])["cordoned"]
+        async with hosts[0].running() as a:
+            await until(lambda: not b.inventory.vms, "its way back")
+            await a.admission.cordon("new disks")
+            assert await shut_down(a) == ["web"]
+        async with hosts[0].running() as a:
+            await a.drains.after_start()
+            assert a.admission.view([])["reason"] == "new disks"
+
+
+def retries(parts, task):
+    return parts.tasks.view(task.id)["progress"]["text"] == "waiting to retry"
+
+
+async def test_the_drain_retries_until_a_silent_node_answers(hosts):
+    board = hosts[0].peers.board
+    async with hosts[1].running() as b, hosts[0].running() as a:
+        await create(a, "web", on_host_shutdown="migrate")
+        board.broken = True
+        task = await a.drains.drain(DrainNode(for_shutdown=True), "test")
+        await until(lambda: retries(a, task), "a failed attempt")
+        board.mend()
+        assert (await ended(a, task))["moved"] == ["web"]
+        assert [vm.name for vm in b.power.running()] == ["web"]
+
+
+async def test_the_drain_gives_up_on_a_refusal_at_once_and_on_silence_in_the_end(hosts):
+    async with hosts[1].running() as b:
+        await b.admission.cordon("new disks")
+        hosts[0].orchestration["drain_retry_timeout"] = 3600
+        async with hosts[0].running() as a:
+            await create(a, "web", on_host_shutdown="migrate")
+            task = await a.drains.drain(DrainNode(for_shutdown=True), "test")
+            assert "web: " in (await failure(a, task))["why"]
+        hosts[0].orchestration["drain_retry_timeout"] = 0.5
+        hosts[0].peers.board.broken = True
+        async with hosts[0].running() as a:
+            task = await a.drains.drain(DrainNode(for_shutdown=True), "test")
+            assert "web: " in (await failure(a, task))["why"]
+            assert [vm.name for vm in a.power.running()] == ["web"]

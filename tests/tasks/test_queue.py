@@ -1,0 +1,231 @@
+"""Tasks run at least once, and leave nothing half done."""
+
+import contextlib
+
+import pytest
+import trio
+import trio.testing
+
+from novacron.config.schema import OrchestrationSettings
+from novacron.data_directory import DataDirectory
+from novacron.database.host_records import HostRecords, Put
+from novacron.tasks.events import Events
+from novacron.tasks.queue import Tasks
+from novacron.tasks.record import TaskArguments, UndoStep
+from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
+
+
+class Make(TaskArguments):
+    KIND = "make"
+    name: str = ""
+
+
+class Remove(UndoStep):
+    KIND = "remove"
+    name: str
+
+
+def handle(tasks, handler):
+    tasks.register(Make, lambda context, arguments: handler(context))
+
+
+@contextlib.asynccontextmanager
+async def tasks_on(path, *, prepare=lambda tasks: None, **settings):
+    """The tasks of one run of a node; leaving it is the node's end, orderly or not."""
+    records = HostRecords(path / "state.db", DataDirectory(path))
+    await records.open()
+    tasks = Tasks(records, Events(), OrchestrationSettings(**settings))
+    tasks.records = records
+    tasks.register_undo(Remove, lambda step: trio.Path(path / step.name).unlink(missing_ok=True))
+    prepare(tasks)
+    await tasks.open()
+    async with trio.open_nursery() as nursery:
+        await tasks.run(nursery)
+        try:
+            yield tasks
+        finally:
+            tasks.close()
+            nursery.cancel_scope.cancel()
+    await records.close()
+
+
+def making(path, then):
+    """A handler that makes a file, notes how to undo that, and then does *then*."""
+
+    async def handler(running):
+        name = running.task.arguments["name"]
+        await running.record_undo(Remove(name=name))
+        (path / name).write_text("made")
+        await then(running)
+
+    return handler
+
+
+async def test_a_task_that_ends_keeps_what_it_made_and_its_record(tmp_path):
+    async def then(running):
+        running.progress("copying", 1, 2, "steps")
+        await running.commit(Put("machine", "m1", "web", "{}"), result={"id": "m1"})
+
+    async with tasks_on(tmp_path) as tasks:
+        handle(tasks, making(tmp_path, then))
+        task = await tasks.enqueue(Make(name="disk"), "web", caller="token:x")
+        ended = await tasks.wait_ended(task.id)
+        assert (ended.state, ended.result, ended.undo) == ("done", {"id": "m1"}, ())
+        assert await tasks.records.load("machine") == ["{}"]
+        assert tasks.view(task.id[:6])["caller"] == "token:x"
+    assert (tmp_path / "disk").read_text() == "made"
+
+
+async def test_a_task_that_fails_takes_back_what_it_made_and_says_why(tmp_path):
+    async def then(running):
+        raise VmInvalidError("cannot make web", why="it is Tuesday", remedy="wait")
+
+    async with tasks_on(tmp_path) as tasks:
+        handle(tasks, making(tmp_path, then))
+        task = await tasks.enqueue(Make(name="disk"), "web", attempts=3)
+        ended = await tasks.wait_ended(task.id)
+        assert (ended.state, ended.attempts) == ("failed", 1)  # The same input fails again.
+        assert ended.error["why"] == "it is Tuesday"
+    assert not (tmp_path / "disk").exists()
+
+
+async def test_a_task_is_tried_again_where_that_may_help(tmp_path, autojump_clock):
+    async def then(running):
+        if running.task.attempts < 3:
+            raise VmUnresponsiveError("cannot reach it")
+        await running.commit()
+
+    async with tasks_on(tmp_path) as tasks:
+        handle(tasks, making(tmp_path, then))
+        task = await tasks.enqueue(Make(name="disk"), "web", attempts=5)
+        ended = await tasks.wait_ended(task.id)
+        assert (ended.state, ended.attempts) == ("done", 3)
+
+
+async def test_a_cancelled_task_takes_back_what_it_made(tmp_path):
+    async def then(running):
+        await trio.sleep_forever()
+
+    async with tasks_on(tmp_path) as tasks:
+        handle(tasks, making(tmp_path, then))
+        task = await tasks.enqueue(Make(name="disk"), "web")
+        while not (tmp_path / "disk").exists():
+            await trio.sleep(0.01)
+        assert (await tasks.cancel(task.id))["state"] == "cancelled"
+    assert not (tmp_path / "disk").exists()
+
+
+async def test_what_a_stop_of_the_node_cut_off_is_taken_back_and_told(tmp_path):
+    async def then(running):
+        await trio.sleep_forever()
+
+    handler = making(tmp_path, then)
+    async with tasks_on(tmp_path) as tasks:
+        handle(tasks, handler)
+        task = await tasks.enqueue(Make(name="disk"), "web")
+        again = await tasks.enqueue(Make(name="other"), "db", resumes=True)
+        while not (tmp_path / "disk").exists() or not (tmp_path / "other").exists():
+            await trio.sleep(0.01)
+        seen = tasks.view(task.id)["version"]
+
+    async def second(running):
+        assert not (tmp_path / "other").exists()
+        await running.commit()
+
+    async with tasks_on(tmp_path, prepare=lambda tasks: handle(tasks, second)) as tasks:
+        assert not (tmp_path / "disk").exists()
+        assert tasks.view(task.id)["error"]["code"] == "task.cut_off"
+        assert tasks.view(task.id)["version"] > seen
+        assert (await tasks.wait_ended(again.id)).state == "done"
+
+
+async def test_tasks_on_one_machine_take_turns(tmp_path):
+    running_now, most = 0, 0
+
+    async def handler(running):
+        nonlocal running_now, most
+        running_now += 1
+        most = max(most, running_now)
+        await trio.sleep(0.01)
+        running_now -= 1
+        await running.commit()
+
+    async with tasks_on(tmp_path) as tasks:
+        handle(tasks, handler)
+        made = [await tasks.enqueue(Make(), "web", holds=["m1"]) for _ in range(4)]
+        for task in made:
+            assert (await tasks.wait_ended(task.id)).state == "done"
+    assert most == 1
+
+
+async def test_the_end_of_the_node_starts_no_task_that_waited(tmp_path):
+    began = []
+
+    async def prepare(running):
+        began.append(running.task.subject)
+        await trio.sleep_forever()
+
+    async with tasks_on(tmp_path, prepare=lambda tasks: handle(tasks, prepare)) as tasks:
+        for name in ("one", "two"):
+            await tasks.enqueue(Make(), name, holds=["m1"])
+        await trio.testing.wait_all_tasks_blocked()
+        # As where the nursery is cancelled before anybody closes the tasks.
+        tasks.close = lambda: None
+    assert began == ["one"]
+
+
+async def test_a_watcher_is_told_of_the_next_version(tmp_path):
+    go = trio.Event()
+
+    async def handler(running):
+        await go.wait()
+        await running.commit()
+
+    async with tasks_on(tmp_path) as tasks:
+        handle(tasks, handler)
+        task = await tasks.enqueue(Make(), "web")
+        while tasks.view(task.id)["state"] != "running":
+            await trio.sleep(0.001)
+        version = tasks.view(task.id)["version"]
+        assert (await tasks.watch(task.id, version, 0.01))["version"] == version
+        go.set()
+        assert (await tasks.watch(task.id, version, 60))["version"] > version
+
+
+async def test_old_tasks_are_forgotten(tmp_path):
+    async def handler(running):
+        await running.commit()
+
+    async with tasks_on(tmp_path, keep_tasks=10) as tasks:
+        handle(tasks, handler)
+        for _ in range(15):
+            await tasks.wait_ended((await tasks.enqueue(Make(), "web")).id)
+        assert len(tasks.list()) == 10
+        assert len(await tasks.records.load("task")) == 10
+        with pytest.raises(VmNotFoundError, match="there is no task"):
+            tasks.view("nothing")
+
+
+@pytest.mark.parametrize("safe_later", [False, True])
+async def test_a_failed_rollback_of_an_earlier_release_is_repeated_only_if_that_is_safe(
+    tmp_path, safe_later
+):
+    async def fail(*_, **__):
+        raise VmInvalidError("the pool is full")
+
+    async with tasks_on(tmp_path) as tasks:
+        tasks.register_undo(Remove, fail)
+        handle(tasks, making(tmp_path, fail))
+        task = await tasks.enqueue(Make(name="disk"), "web")
+        failed = await tasks.wait_ended(task.id)
+        stored = failed.model_dump_json(exclude={"rollback_error"})
+        await tasks.records.apply(Put("task", task.id, None, stored))
+
+    def prepare(tasks):
+        tasks.register_undo(
+            Remove, lambda step: trio.Path(tmp_path / step.name).unlink(), safe_later=safe_later
+        )
+
+    async with tasks_on(tmp_path, prepare=prepare) as tasks:
+        assert (tmp_path / "disk").exists() != safe_later
+        assert (await tasks.wait_ended(task.id)).undo == ()

@@ -1,0 +1,26 @@
+"""How a request that waited for a task learns of its failure."""
+
+from __future__ import annotations
+
+import pytest
+
+from novacron.api.rest.problems import status_of
+from novacron.tasks.record import Task, check_done
+from novacron.vm.errors import VmError
+
+
+@pytest.mark.parametrize(
+    ("state", "code", "expected"),
+    [
+        ("failed", "vm.capacity", ("vm.capacity", 409)),
+        ("failed", "vm.unavailable", ("vm.unavailable", 503)),
+        ("failed", "task.cut_off", ("vm.conflict", 409)),
+        ("cancelled", None, ("vm.conflict", 409)),
+        ("failed", "task.unexpected", ("vm", 500)),
+    ],
+)
+def test_only_an_unexpected_failure_is_an_internal_error(state, code, expected) -> None:
+    task = Task(kind="vm.snapshot", state=state, error=code and {"code": code})
+    with pytest.raises(VmError) as raised:
+        check_done(task)
+    assert (raised.value.code, status_of(raised.value)) == expected
