@@ -51,11 +51,11 @@ ffibuilder.set_source(
     "novacron._native._nc",
     "".join(f'#include "nc_{module}.h"\n' for module in MODULES),
     # Relative, because setuptools refuses absolute sources when it makes a wheel.
-    sources=sorted(f"native/src/{path.name}" for path in (HERE / "src").glob("nc_*.c")),
+    sources=sorted(f"native/{path.relative_to(HERE)}" for path in HERE.glob("src/*/nc_*.c")),
     include_dirs=["native/include"],
     depends=sorted(
         f"native/{path.relative_to(HERE)}"
-        for path in [*HERE.glob("include/*.h"), *HERE.glob("src/*.h")]
+        for path in [*HERE.glob("include/*.h"), *HERE.glob("src/*/*.h")]
     ),
     # dlopen lives in libdl before glibc 2.34; with newer ones the flag is a no-op.
     libraries=["dl", "m"],

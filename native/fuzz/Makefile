@@ -13,8 +13,9 @@ JOBS ?= $(shell nproc)
 BUILD := build
 
 TARGETS := $(patsubst fuzz_%.c,%,$(wildcard fuzz_*.c))
-OBJECTS := $(patsubst ../src/%.c,$(BUILD)/%.o,$(wildcard ../src/nc_*.c))
-HEADERS := $(wildcard ../include/*.h ../src/*.h)
+OBJECTS := $(patsubst %.c,$(BUILD)/%.o,$(notdir $(wildcard ../src/*/nc_*.c)))
+vpath nc_%.c $(wildcard ../src/*)
+HEADERS := $(wildcard ../include/*.h ../src/*/*.h)
 CFLAGS := -std=gnu11 -g -O1 -UNDEBUG -Wall -Wextra -Wshadow -Wconversion -Wcast-qual -Werror -I../include \
   -fsanitize=address,undefined -fno-sanitize-recover=all -fno-omit-frame-pointer
 
@@ -43,7 +44,7 @@ able:
 	  | $(CLANG) -x c -fsanitize=fuzzer,address,undefined -o /dev/null - 2>/dev/null \
 	  || { echo "make: $(CLANG) does not link with -fsanitize=fuzzer,address,undefined. On Debian: apt install libclang-rt-dev" >&2; exit 1; }
 
-$(BUILD)/nc_%.o: ../src/nc_%.c $(HEADERS) Makefile | $(BUILD)
+$(BUILD)/nc_%.o: nc_%.c $(HEADERS) Makefile | $(BUILD)
 	@$(CLANG) $(CFLAGS) -fsanitize=fuzzer-no-link -c $< -o $@
 
 $(BUILD)/fuzz_%: fuzz_%.c $(OBJECTS) $(HEADERS) Makefile | $(BUILD)

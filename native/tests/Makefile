@@ -39,8 +39,9 @@ HASH := \#
 OPENSSL_HEADERS := $(shell echo '$(HASH)include <openssl/evp.h>' | $(CC) -E - >/dev/null 2>&1 && echo yes)
 CODEC_HEADERS := $(shell printf '$(HASH)include <lz4.h>\n$(HASH)include <zstd.h>\n' | $(CC) -E - >/dev/null 2>&1 && echo yes)
 CHECKS := $(if $(OPENSSL_HEADERS),$(BUILD)/test_crypto_abi.o) $(if $(CODEC_HEADERS),$(BUILD)/test_codec_abi.o)
-OBJECTS := $(patsubst ../src/%.c,$(BUILD)/%.o,$(wildcard ../src/nc_*.c))
-HEADERS := $(wildcard *.h ../include/*.h ../src/*.h)
+OBJECTS := $(patsubst %.c,$(BUILD)/%.o,$(notdir $(wildcard ../src/*/nc_*.c)))
+vpath nc_%.c $(wildcard ../src/*)
+HEADERS := $(wildcard *.h ../include/*.h ../src/*/*.h)
 FAKE_VERBS := fake_verbs.c fake_rdma.c fake_queue.c
 
 # They are targets of a pattern alone, which make would remove again.
@@ -63,7 +64,7 @@ run: $(TESTS) $(LIBRARIES) $(CHECKS)
 
 libraries: $(LIBRARIES)
 
-$(BUILD)/nc_%.o: ../src/nc_%.c $(HEADERS) Makefile | $(BUILD)
+$(BUILD)/nc_%.o: nc_%.c $(HEADERS) Makefile | $(BUILD)
 	@$(CC) $(CFLAGS) -c $< -o $@
 
 $(BUILD)/test_%: test_%.c $(OBJECTS) $(HEADERS) Makefile

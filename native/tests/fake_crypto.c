@@ -6,7 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "../src/nc_crypto_abi.h"
+#include "../src/wire/nc_crypto_abi.h"
 
 #define X(name, type, parameters) type name parameters;
 NC_CRYPTO_SYMBOLS(X)

@@ -7,7 +7,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "../src/nc_rdma_abi.h"
+#include "../src/rdma/nc_rdma_abi.h"
 
 struct fake_context {
     struct ibv_context base;

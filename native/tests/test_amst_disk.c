@@ -13,7 +13,7 @@
 #include <sys/epoll.h>
 #include <sys/mman.h>
 
-#include "../src/nc_amst_internal.h"
+#include "../src/amst/nc_amst_internal.h"
 #include "nc_crc.h"
 
 #define LOOKS 100 /* 1 ms apart at least, for what must not happen */

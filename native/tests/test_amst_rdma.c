@@ -3,7 +3,7 @@
 
 #include <dlfcn.h>
 
-#include "../src/nc_rdma_private.h"
+#include "../src/rdma/nc_rdma_private.h"
 #include "rdma_pair.h"
 
 #define SLOT_BYTES (1024u * 1024 + 4096) /* the link's largest chunk, and its frame */

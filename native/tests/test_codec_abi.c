@@ -4,7 +4,7 @@
 #include <zstd.h>
 #include <zstd_errors.h>
 
-#include "../src/nc_codec_abi.h"
+#include "../src/encoding/nc_codec_abi.h"
 
 #define X(name, type, parameters) extern type(*check_##name) parameters;
 NC_CODEC_ZSTD_SYMBOLS(X)

@@ -2,7 +2,7 @@
 
 #include <stdlib.h>
 
-#include "../src/nc_crc_fold.h"
+#include "../src/wire/nc_crc_fold.h"
 #include "check.h"
 
 #define SIZE 5000

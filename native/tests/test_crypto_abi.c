@@ -5,7 +5,7 @@
 #include <openssl/evp.h>
 #include <openssl/hmac.h>
 
-#include "../src/nc_crypto_abi.h"
+#include "../src/wire/nc_crypto_abi.h"
 
 #define X(name, type, parameters) extern type(*check_##name) parameters;
 NC_CRYPTO_SYMBOLS(X)

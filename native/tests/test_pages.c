@@ -1,6 +1,6 @@
 #include "pages_pair.h"
 
-#include "../src/nc_pages_coder.h"
+#include "../src/pages/nc_pages_coder.h"
 
 /* A guest that writes on while it moves: every page ends up as it was sent last. */
 static void memory_arrives_as_it_was_last(size_t step, uint64_t budget)

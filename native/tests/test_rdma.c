@@ -6,7 +6,7 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#include "../src/nc_rdma_immediate.h"
+#include "../src/rdma/nc_rdma_immediate.h"
 #include "check.h"
 #include "nc_err.h"
 #include "rdma_pair.h"

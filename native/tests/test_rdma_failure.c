@@ -3,7 +3,7 @@
 
 #include <errno.h>
 
-#include "../src/nc_rdma_private.h"
+#include "../src/rdma/nc_rdma_private.h"
 #include "check.h"
 #include "rdma_pair.h"
 

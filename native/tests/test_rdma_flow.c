@@ -4,7 +4,7 @@
 #include <pthread.h>
 #include <stdatomic.h>
 
-#include "../src/nc_rdma_private.h"
+#include "../src/rdma/nc_rdma_private.h"
 #include "check.h"
 #include "rdma_pair.h"
 

@@ -1,4 +1,4 @@
-#include "../src/nc_rdma_abi.h"
+#include "../src/rdma/nc_rdma_abi.h"
 
 #include "verbs_abi_layout.h"
 

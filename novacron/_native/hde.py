@@ -1,6 +1,6 @@
 """The engine's compression codecs, and content-defined chunking for deduplication.
 
-Compression itself is in ``native/src/nc_amst_encode.c``. Calls release the GIL, and raise
+Compression itself is in ``native/src/amst/nc_amst_encode.c``. Calls release the GIL, and raise
 NativeUnavailableError without the C extension.
 """
 

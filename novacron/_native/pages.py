@@ -1,7 +1,7 @@
 """Transfers a guest's RAM between two QEMUs; see ``native/include/nc_pages.h``.
 
 Calls block without the GIL, and end when their sockets are shut down. The link behind the *wire*
-socket encrypts the pages: ``native/src/nc_amst_encryption.c``.
+socket encrypts the pages: ``native/src/amst/nc_amst_encryption.c``.
 """
 
 from __future__ import annotations

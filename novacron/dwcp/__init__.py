@@ -5,7 +5,7 @@
 bandwidth.
 ``guest_memory.py`` sends the pages of a migrating VM.
 
-Pages and chunks are encrypted in C: ``nc_stream_seal`` in ``native/src/nc_amst_encryption.c``, with
+Pages and chunks are encrypted in C: ``nc_stream_seal`` in ``native/src/amst/nc_amst_encryption.c``, with
 keys
 from ``amst/links/negotiation.py``. A node without the C extension uses TLS (``amst/links/v1``).
 """

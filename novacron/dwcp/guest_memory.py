@@ -1,7 +1,7 @@
 """Transfers a running guest's memory over a byte stream, delta-encoding resent pages.
 
 QEMU gets one end of a socket pair and speaks its normal migration protocol there. Pages are encoded
-in ``native/src/nc_pages_coder.c``, encrypted in ``nc_amst_encryption.c``, and written directly into
+in ``native/src/pages/nc_pages_coder.c``, encrypted in ``nc_amst_encryption.c``, and written directly into
 the destination guest's memory.
 """
 

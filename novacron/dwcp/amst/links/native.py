@@ -1,6 +1,6 @@
 """Links of protocol v3: many TCP or RDMA streams, driven by the C engine (``nc_amst.h``).
 
-The engine's threads read, compress, encrypt (``native/src/nc_amst_encryption.c``) and send the chunks.
+The engine's threads read, compress, encrypt (``native/src/amst/nc_amst_encryption.c``) and send the chunks.
 Python starts objects and waits for events; nothing here runs for each chunk, and no call blocks.
 """
 

@@ -1,6 +1,6 @@
 """Encodes and decodes AMST frames in Python, for protocol v1 and the data listener. No I/O.
 
-``docs/reference/amst-protocol.md`` is the specification. ``native/src/nc_frame.c`` does the same
+``docs/reference/amst-protocol.md`` is the specification. ``native/src/wire/nc_frame.c`` does the same
 checks in the same order with the same reasons; ``tests/vectors/amst/`` tests both.
 """
 
