@@ -119,5 +119,5 @@ def test_a_machine_without_apt_is_told_what_the_guest_is_made_of(
 ) -> None:
     monkeypatch.setattr(module, "BUILD_DIR", tmp_path)
     monkeypatch.setitem(os.environ, "PATH", str(tmp_path))
-    with pytest.raises(module.GuestError, match="Debian's packages"):
+    with pytest.raises(module.GuestError, match="apt-get"):
         module.build(print)

@@ -26,7 +26,7 @@ def test_what_is_started_afterwards_has_loopback_and_no_route(repository: Path) 
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM], cwd=repository, capture_output=True, text=True
     )
-    if os.geteuid() != 0 and "no namespace" in done.stderr:
+    if os.geteuid() != 0 and "Cannot create a network namespace" in done.stderr:
         unavailable("needs root, or user namespaces for everybody")
     assert done.returncode == 0, done.stderr
     assert [line.split()[0] for line in done.stdout.splitlines()] == ["lo"]

@@ -181,7 +181,7 @@ class Host(Shell):
         owner = self.home.stat()
         run("chown", "-R", f"{owner.st_uid}:{owner.st_gid}", self.home / Path(name).parts[0])
 
-    def track(self, heading: str) -> str:
+    def follow(self, heading: str) -> str:
         """Run the commands of a section of the installation guide."""
         return "\n".join(map(self.run, manual.host_commands(heading)))
 
@@ -191,7 +191,7 @@ class Host(Shell):
 
     def install(self) -> None:
         self.put_package()
-        self.track("Install")
+        self.follow("Install")
 
     def install_wheel(self, checkout: Path, wheel: Path, heading: str) -> None:
         """Install without the package, as root, by the guide of *checkout*."""
@@ -212,7 +212,7 @@ class Host(Shell):
         self.run(f"sudo sed -i {shlex.quote(older)} /var/lib/dpkg/status; rm -f ~/*.backup")
         self.put_package()
         node = self.main_pid("novacron")
-        self.track(heading)
+        self.follow(heading)
         assert self.main_pid("novacron") not in (node, "0")
 
     def main_pid(self, unit: str) -> str:
@@ -227,7 +227,7 @@ class Host(Shell):
 
     def prepare_for_failover(self) -> None:
         """Install etcd, and configure the shared pool for the node's next start."""
-        self.track("Fail-over")
+        self.follow("Fail-over")
         self.run(f"sudo chown novacron: {SHARED_POOL}")
         self.configure(vm={"pools": {"team": SHARED_POOL}, "shared_pools": ["team"]})
 
@@ -286,11 +286,11 @@ class Site:
         """Join the hosts as the installation guide says, with a shared pool and etcd."""
         for host in self.hosts:
             host.prepare_for_failover()
-        self.track("A cluster")
+        self.follow("A cluster")
         self.members = list(self.hosts)
         self.wait_for_voters()
 
-    def track(self, heading: str) -> None:
+    def follow(self, heading: str) -> None:
         """Run a section whose commands name their hosts. Each is given what the one before printed."""
         hosts, printed = {host.name: host for host in self.hosts}, ""
         for line in manual.host_commands(heading):

@@ -23,7 +23,7 @@ def host(site: Site) -> Host:
     host = site.add_host()
     assert not host.succeeds("command -v cc gcc pip pip3")
     host.install()
-    host.track("Pools elsewhere")
+    host.follow("Pools elsewhere")
     host.run("sudo ip link add br0 address 02:00:00:00:00:01 mtu 9000 up type bridge")
     host.configure(vm={"pools": {"fast": "/srv/vms"}, "bridges": ["br0"]})
     host.run("sudo systemctl restart novacron")
@@ -62,7 +62,7 @@ def test_the_package_is_complete(host: Host) -> None:
 def test_the_first_vm_of_the_guide_runs_as_its_own_user(host: Host) -> None:
     guests.put_counter_image(host, "debian-13.qcow2")
     host.run("ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")
-    host.track("A first VM")
+    host.follow("A first VM")
     guests.wait_for_counting(host, "web")
     [pid] = host.qemu_pids()
     assert "novacron-launcher.service" in host.run(f"cat /proc/{pid}/cgroup")
@@ -119,7 +119,7 @@ def test_training_runs(host: Host) -> None:
 
 def test_an_administrator_needs_no_sudo(host: Host) -> None:
     assert "novacron-admin" in host.attempt("novacron vm list").stderr
-    host.track("Administrators")
+    host.follow("Administrators")
     host.run("novacron vm list")
     host.run("novacron image import debian-13.qcow2 --name second")
     host.run("novacron token create --role node --output join.token; test -O join.token")
@@ -140,7 +140,7 @@ def test_a_reload_puts_the_page_behind_the_shipped_nginx(host: Host, tmp_path: P
 
     node = host.main_pid("novacron")
     host.configure(api={"trusted_proxies": ["127.0.0.2"], "path_prefix": "/novacron"})
-    host.track("Behind a reverse proxy")
+    host.follow("Behind a reverse proxy")
     visit = f"python3 page_visit.py https://{host.name}:8443/novacron proxy-ca.pem"
     wait_for(lambda: host.succeeds(visit), "nginx and the node to reload")
     assert host.main_pid("novacron") == node
@@ -199,7 +199,7 @@ def test_guests_shut_down_with_the_host_and_return(host: Host, db: str) -> None:
 
 def test_removal_deletes_no_disk(host: Host, db: str) -> None:
     in_guest(host, db, "echo kept >/dev/vda; sync")
-    host.track("Remove")
+    host.follow("Remove")
     assert not host.succeeds("pgrep -u novacron,novacron-vm")
     host.run("sudo apt purge novacron")
     assert not host.path("/opt/novacron").exists()

@@ -121,7 +121,7 @@ def test_the_cluster_outlives_its_first_node(site: Site, hosts: list[Host]) -> N
     new = site.add_host()
     new.install()
     new.prepare_for_failover()
-    new.track("Administrators")
+    new.follow("Administrators")
     guests.put_counter_image(new, "own.qcow2")
     new.novacron("image import own.qcow2")
     new.novacron("vm create own --image own --memory 64M")

@@ -47,7 +47,7 @@ async def test_promotions_outlast_the_node_and_are_taken_back_in_turn(tmp_path):
     for version in ("1", "shipped"):
         await served.rollback()
         assert served.version == version
-    with pytest.raises(ModelRefusedError, match="no sound version"):
+    with pytest.raises(ModelRefusedError, match="no valid earlier version"):
         await served.rollback()
 
 
@@ -81,7 +81,7 @@ async def test_without_sound_shipped_models_simple_rules_stand_in(tmp_path, monk
 async def test_what_fails_its_test_prediction_is_not_promoted(tmp_path):
     served = await promoted_twice(tmp_path)
     for weights in (b"text", pack(Curves(CURVES.arrays()["hazards"] * numpy.nan))):
-        with pytest.raises(ModelRefusedError, match="does not predict"):
+        with pytest.raises(ModelRefusedError, match="invalid model weights"):
             await served.promote(await served.add(weights, {}))
     assert served.version == "2"
 

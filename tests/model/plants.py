@@ -51,7 +51,7 @@ def shrinking_resize() -> None:
     resize = Disks._resize
 
     async def unchecked(self: Any, context: Any, arguments: Any) -> None:
-        guest = await self._layers.reconciled_guest(arguments.id)
+        guest = await self._overlays.reconciled_guest(arguments.id)
         vm = self._inventory.find_vm(arguments.id)
         disk = next((one for one in vm.disks if one.id == arguments.disk), None)
         if guest is None or disk is None or not 0 < arguments.size < disk.size_bytes:
@@ -95,13 +95,13 @@ def early_mirror_end() -> None:
     """A live migration stops copying the disks once they are equal, though the guest goes on writing."""
     from novacron.vm.live import mirroring
 
-    until_equal = mirroring.wait_ready
+    wait_ready = mirroring.wait_ready
 
     async def and_end(guest: Any, *arguments: Any) -> None:
-        await until_equal(guest, *arguments)
+        await wait_ready(guest, *arguments)
         await mirroring.complete_mirrors(guest)
 
-    _replace(mirroring, "until_equal", and_end)
+    _replace(mirroring, "wait_ready", and_end)
 
 
 PLANTS = {

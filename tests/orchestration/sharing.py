@@ -46,7 +46,7 @@ class Member:
         self.host.vm |= {"pools": {"team": str(cluster.pool)}, "shared_pools": ("team",)}
         self.service = SimpleNamespace(
             store=StateClient(name, lambda: [cluster.state] if self.has_quorum else []),
-            outside=cluster.failover,
+            external=cluster.failover,
             mode=SimpleNamespace(forced=True, gossip_reason="there are no voters"),
             in_cluster=trio.Event(),
             network=SimpleNamespace(

@@ -39,7 +39,7 @@ async def test_a_restart_survives_faults_in_every_step(host, monkeypatch):
     async with host.running() as parts:
         await create(parts, "web")
         pid = state(parts, "web")["pid"]
-        fail_once("how_it_ended")
+        fail_once("exit_status")
         fail_once("start")
         os.kill(pid, signal.SIGKILL)
         await until(lambda: state(parts, "web")["pid"] not in (None, pid))

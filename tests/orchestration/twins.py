@@ -53,7 +53,7 @@ class Line:
     def _other(self, node):
         self.board.look()
         if node not in self.board.nodes:
-            raise NetworkError(f"there is no node {node}")
+            raise NetworkError(f"node {node} not found")
         return self.board.nodes[node]
 
     async def find(self, reference):
@@ -69,7 +69,9 @@ class Line:
         other = self._other(node)
         self.board.look(method, "request")
         if method not in other.methods:
-            raise UnknownRequestError("the other node takes no virtual machines", why="it is older")
+            raise UnknownRequestError(
+                "the peer does not support this VM request", why="it is older"
+            )
         said = await call_handler(other.methods[method], self.name, json.loads(json.dumps(body)))
         self.board.look(method, "answer")
         return unwrap_response(json.loads(json.dumps(said)))

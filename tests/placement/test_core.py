@@ -49,7 +49,7 @@ def test_no_host_has_room():
     decision = Fleet([host("a", memory=1)]).decide(need(memory=2))
     assert decision.host is None
     assert decision.excluded == {
-        "id-a": "2 GiB of memory are wanted, and 1 GiB are left",
+        "id-a": "not enough memory: 2 GiB needed, 1 GiB free",
     }
 
 
@@ -63,31 +63,26 @@ def test_the_only_host_with_room():
 
 
 def test_each_excluded_host_has_its_reason():
-    assert (
-        why_not(host("a", cpus=1, limit=2), need(cpus=3))
-        == "3 processors are wanted, and 2 are left"
-    )
-    assert why_not(host("a", barred="it is cordoned"), need()) == "it is cordoned"
-    assert why_not(host("a"), need(demands=Demands(on="b"))) == "it is to be on another node"
+    assert why_not(host("a", cpus=1, limit=2), need(cpus=3)) == "not enough vCPUs: 3 needed, 2 free"
+    assert why_not(host("a", barred="cordoned"), need()) == "cordoned"
+    assert why_not(host("a"), need(demands=Demands(on="b"))) == "the VM is tied to another node"
     assert (
         why_not(
             host("a", features={"avx"}), need(demands=Demands(features=frozenset({"avx", "avx2"})))
         )
-        == "its processors lack avx2"
+        == "the host CPU lacks avx2"
     )
     rack = Demands(labels=frozenset({("rack", "2")}))
-    assert (
-        why_not(host("a", labels={"rack": "1"}), need(demands=rack)) == "its label rack is 1, not 2"
-    )
-    assert why_not(host("a"), need(demands=rack)) == "its label rack is not set, not 2"
+    assert why_not(host("a", labels={"rack": "1"}), need(demands=rack)) == "label rack is 1, not 2"
+    assert why_not(host("a"), need(demands=rack)) == "label rack is not set, not 2"
 
 
 def test_space_is_looked_for_in_the_pool_that_the_disk_is_for():
     wanted = need(amounts={"disk:fast": 2**30})
-    assert why_not(host("a"), wanted) == "it has no pool fast"
+    assert why_not(host("a"), wanted) == "the node has no pool fast"
     assert (
         why_not(host("a", free={"disk:fast": 2**20}), wanted)
-        == "1 GiB are wanted in the pool fast, and 1 MiB are left"
+        == "pool fast is too full: 1 GiB needed, 1 MiB free"
     )
     assert why_not(host("a", free={"disk:fast": 2**31}), wanted) == ""
 
@@ -96,20 +91,22 @@ def test_a_host_without_enough_of_its_network_is_excluded():
     wanted = need(amounts={"network_bps": 2e9})
     assert (
         why_not(host("a", free={"network_bps": 1e9}), wanted)
-        == "2000 Mbit/s are wanted, and 1000 are left"
+        == "not enough bandwidth: 2000 Mbit/s needed, 1000 free"
     )
 
 
 def test_a_machine_keeps_away_from_another_one():
     web = host("a", vms={"web": frozenset()})
     assert chosen([web, host("b")], need(away={"web"})) == ("b", ONLY)
-    assert why_not(web, need(away={"web"})) == "web is there, and db keeps away from it"
+    assert (
+        why_not(web, need(away={"web"})) == "db has an anti-affinity rule against web on this node"
+    )
 
 
 def test_a_machine_that_keeps_away_is_left_alone():
     web = host("a", vms={"web": frozenset({"db"})})
     assert chosen([web, host("b")], need()) == ("b", ONLY)
-    assert why_not(web, need()) == "web is there, and keeps away from db"
+    assert why_not(web, need()) == "web on this node has an anti-affinity rule against db"
 
 
 def test_two_that_keep_away_from_a_third_leave_one_after_the_other():

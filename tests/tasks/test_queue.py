@@ -202,7 +202,7 @@ async def test_old_tasks_are_forgotten(tmp_path):
             await tasks.wait_ended((await tasks.enqueue(Make(), "web")).id)
         assert len(tasks.list()) == 10
         assert len(await tasks.records.load("task")) == 10
-        with pytest.raises(VmNotFoundError, match="there is no task"):
+        with pytest.raises(VmNotFoundError, match="no task"):
             tasks.view("nothing")
 
 

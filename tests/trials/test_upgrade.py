@@ -263,7 +263,7 @@ def test_a_cluster_of_the_release_upgrades_under_running_vms_and_keeps_its_recor
 
 
 def move(site: Site, name: str, to: Host) -> None:
-    assert "it stood still for" in site.places()[name].run("vm", "migrate", name, "--to", to.name)
+    assert "downtime" in site.places()[name].run("vm", "migrate", name, "--to", to.name)
     site.until_whole()
     assert site.places()[name] is to
 

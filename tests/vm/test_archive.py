@@ -204,44 +204,53 @@ async def test_what_is_no_sound_archive_is_refused_and_leaves_nothing(
         pass
 
     cases: list[tuple[str, Callable[[], object]]] = [
-        ("it is no tar archive", lambda: bad.write_bytes(b"x" * 5000)),
-        ("it is no tar archive|its end is missing", lambda: bad.write_bytes(b"")),
-        ("it is packed .gzip.", lambda: bad.write_bytes(b"\x1f\x8b" + whole)),
+        ("not a tar archive", lambda: bad.write_bytes(b"x" * 5000)),
+        ("not a tar archive|truncated", lambda: bad.write_bytes(b"")),
+        ("compressed .gzip.", lambda: bad.write_bytes(b"\x1f\x8b" + whole)),
         *[
             (
-                "its end is missing",
+                "truncated",
                 lambda part=part: bad.write_bytes(whole[: len(whole) * part // 8]),
             )  # type: ignore[misc]
             for part in range(1, 8)
         ],
-        ("its end is missing", lambda: bad.write_bytes(whole[:-2048])),
+        ("truncated", lambda: bad.write_bytes(whole[:-2048])),
         (
-            "root.qcow2 in it is damaged",
+            "mismatch for root.qcow2",
             lambda: bad.write_bytes(whole.replace(b"QFI\xfb", b"QFI\xfa", 1)),
         ),
-        ("no machine.json", lambda: _repack(good, bad, lambda m: m.pop("machine.json") and None)),
-        ("kernel is missing", lambda: _repack(good, bad, lambda m: m.pop("kernel") and None)),
-        ("more in it is no part", lambda: _repack(good, bad, lambda m: m.update(more=b""))),
-        ("has no sum of", lambda: _repack(good, bad, lambda m: m.update(SHA256SUMS=b""))),
-        ("no plain file", lambda: _repack(good, bad, lambda m: m.update({"../x": b""}))),
-        ("no plain file", lambda: _repack(good, bad, lambda m: m.update({"/etc/x": b""}))),
         (
-            "no plain file",
+            "machine.json is missing",
+            lambda: _repack(good, bad, lambda m: m.pop("machine.json") and None),
+        ),
+        ("kernel is missing", lambda: _repack(good, bad, lambda m: m.pop("kernel") and None)),
+        ("unexpected file more", lambda: _repack(good, bad, lambda m: m.update(more=b""))),
+        ("SHA256SUMS has no entry", lambda: _repack(good, bad, lambda m: m.update(SHA256SUMS=b""))),
+        ("not a regular", lambda: _repack(good, bad, lambda m: m.update({"../x": b""}))),
+        ("not a regular", lambda: _repack(good, bad, lambda m: m.update({"/etc/x": b""}))),
+        (
+            "not a regular",
             lambda: _repack(good, bad, nothing, _link("root.qcow2", tarfile.SYMTYPE)),
         ),
-        ("no plain file", lambda: _repack(good, bad, nothing, _link("x", tarfile.LNKTYPE))),
-        ("no plain file", lambda: _repack(good, bad, nothing, _link("x", tarfile.FIFOTYPE))),
+        ("not a regular", lambda: _repack(good, bad, nothing, _link("x", tarfile.LNKTYPE))),
+        ("not a regular", lambda: _repack(good, bad, nothing, _link("x", tarfile.FIFOTYPE))),
         (
-            "differs from another file, /etc/passwd",
+            "backing file /etc/passwd",
             lambda: _repack(good, bad, lambda m: m.update({"root.qcow2": overlay.read_bytes()})),
         ),
-        ("wrong at memory_bytes", lambda: _repack(good, bad, _described(memory_bytes="much"))),
+        (
+            "machine.json at memory_bytes",
+            lambda: _repack(good, bad, _described(memory_bytes="much")),
+        ),
         ("'a/b' is not a valid", lambda: _repack(good, bad, _described(name="a/b"))),
         (
             "'pc,dumpdtb=x' is not a valid",
             lambda: _repack(good, bad, _described(machine_type="pc,dumpdtb=x")),
         ),
-        ("cannot be read", lambda: _repack(good, bad, lambda m: m.update({"machine.json": b"[]"}))),
+        (
+            "invalid machine.json",
+            lambda: _repack(good, bad, lambda m: m.update({"machine.json": b"[]"})),
+        ),
     ]
     for message, make in cases:
         make()

@@ -97,10 +97,10 @@ async def put(parts, name):
     return vm
 
 
-@pytest.mark.parametrize("why_gossip", ["", "no leader"])
-async def test_of_two_nodes_that_want_one_name_at_once_exactly_one_gets_it(cluster, why_gossip):
+@pytest.mark.parametrize("gossip_reason", ["", "no leader"])
+async def test_of_two_nodes_that_want_one_name_at_once_exactly_one_gets_it(cluster, gossip_reason):
     async with cluster.node("a") as a, cluster.node("b") as b:
-        cluster.mode.gossip_reason = why_gossip
+        cluster.mode.gossip_reason = gossip_reason
 
         async def rename(parts, vm, name, refusals):
             try:
@@ -134,7 +134,7 @@ async def test_every_way_to_give_a_name_is_refused_and_a_freed_name_is_usable_at
             lambda: b.vms.receive("web", 0, "test", None),
             lambda: b.trash.restore(RestoreTrashEntry(entry=entry.id, name="web"), "test"),
         ):
-            with pytest.raises(VmConflictError, match="a has it"):
+            with pytest.raises(VmConflictError, match=r"is on a\."):
                 await attempt()
 
         # Whether or not the node gets to say so.
@@ -175,9 +175,9 @@ async def test_a_lost_nodes_vm_keeps_its_name_until_that_is_released(cluster):
             await recorded(c, web="a", db="a", mail="a")
             await b.swarm.neighbours.query_all()
             await c.swarm.neighbours.query_all()
-            with pytest.raises(VmConflictError, match="that node answers"):
+            with pytest.raises(VmConflictError, match="node is up"):
                 await b.swarm.names.release("web")
-        with pytest.raises(VmConflictError, match="a has it, and does not answer") as caught:
+        with pytest.raises(VmConflictError, match=r"on a, .*unreachable") as caught:
             await b.vms.create(stopped("web"), "test")
         assert "novacron vm release-name web" in caught.value.remedy
         with pytest.raises(VmNotFoundError):
@@ -201,19 +201,19 @@ async def test_a_lost_nodes_vm_keeps_its_name_until_that_is_released(cluster):
                 update={"name": "shop", "missing": True}
             )
             await b.collections.commit((), [VMS.put("unknown", record)])
-            with pytest.raises(VmConflictError, match="a has lost its record"):
+            with pytest.raises(VmConflictError, match="a has lost"):
                 await b.vms.create(stopped("shop"), "test")
 
 
 async def test_duplicates_move_in_are_named_with_their_node_and_block_nothing(cluster):
     async with cluster.node("a", shares=False) as a, cluster.node("b", shares=False) as b:
         first = await create(a, "web", start=False)
-        with pytest.raises(VmConflictError, match="a has it"):
+        with pytest.raises(VmConflictError, match=r"is on a\."):
             await b.swarm.scheduler.create(stopped("web"), "ann", ANN, here=True)
         second = await put(b, "Web")
     async with cluster.node("a") as a, cluster.node("b") as b:
         await recorded(a, web="ab")
-        with pytest.raises(VmInvalidError, match="there are web@a, web@b"):
+        with pytest.raises(VmInvalidError, match="web@a, web@b"):
             await a.swarm.forwarder.find_owner(OfVm(vm="web"), ANN)
         assert await a.swarm.forwarder.find_owner(OfVm(vm="web"), ANN, "a") is None
         assert await a.swarm.forwarder.find_owner(OfVm(vm=first.id[:8]), ANN) is None
@@ -222,7 +222,7 @@ async def test_duplicates_move_in_are_named_with_their_node_and_block_nothing(cl
         await ended(a, await a.migration.migrate(MigrateVm(vm="web", to="b"), "test"))
         await recorded(a, web="bb")
     async with cluster.node("b") as b:
-        with pytest.raises(VmInvalidError, match=f"2 have that name.*{first.id}"):
+        with pytest.raises(VmInvalidError, match=f"ambiguous.*{first.id}"):
             await b.vms.view("web")
         await b.vms.edit(EditVm(vm=second.id, name="shop"))
         assert (await b.vms.view("web"))["id"] == first.id

@@ -67,7 +67,7 @@ async def test_records_follow_their_vms_and_outlive_the_node(cluster):
         )
 
         a.has_quorum = True
-        with pytest.raises(VmUnavailableError, match="web cannot run without b"):
+        with pytest.raises(VmUnavailableError, match="without b"):
             await a.recover("web", node_is_off=True)
         await a.recover("web@b", node_is_off=True, forget=True)
         assert list(await a.stranded()) == ["db"]
@@ -176,11 +176,11 @@ async def test_a_vm_whose_host_died_during_a_task_fails_over_once_its_node_is_re
         subprocess.run(command, check=True, capture_output=True)  # noqa: ASYNC221
         second = f"machines/{db.id}/root_other.qcow2"
         await driver_for(b.parts.pools, "team").create_overlay(second, db.disks[0].file)
-        with pytest.raises(VmUnavailableError, match="cannot tell which volume"):
+        with pytest.raises(VmUnavailableError, match="which volume"):
             await sync_with_volumes(b.parts.pools, db)
         (a.cluster.pool / second).unlink()
         await until(b.parts.fence.engine.has_lease)
-        assert "during a task" in (await b.stranded())["db"]["why"]
+        assert "for a task" in (await b.stranded())["db"]["why"]
 
         a.cluster.removed["a"] = None
         assert [vm["fate"] for vm in b.failover.recovery.node_removed("a")] == ["restarts"]
@@ -239,11 +239,11 @@ async def test_the_forecast_counts_capacity_rules_pools_and_the_quorum(cluster):
         (nowhere, why), fits = await without_a({"a": True, "b": True, "c": True})
         assert (nowhere, fits) == ("", ("b", ""))
         assert "b: 64" in why
-        assert "c: its disk root lies in the pool team, which is not shared" in why
+        assert "c: disk root is in pool team, which is not shared" in why
         [(_, why), _] = await without_a({"a": True, "b": True, "c": False})
         assert "no quorum" in why
         await b.parts.admission.cordon("repair")
-        assert all("b: it is cordoned" in why for _, why in await without_a({}))
+        assert all("b: node is cordoned" in why for _, why in await without_a({}))
 
 
 @pytest.mark.slow

@@ -41,7 +41,7 @@ async def test_another_node_is_compared(theirs, skew_seconds, code):
         return {"versions": OWN | theirs, "time": time.time() + skew_seconds}
 
     board = Switchboard()
-    board.node("b").answer(versions.HOST_VERSIONS.method, answer)
+    board.node("b").register_handler(versions.HOST_VERSIONS.method, answer)
     assert (await versions.check_peers(board.node("a"), OWN)).code == code
 
 

@@ -40,7 +40,7 @@ class SharingNode:
         self.members = [Member(Address(member.client)) for member in etcd.members]
         engines = [EtcdEngine(member) for member in self.members]
         store = StateClient(name, lambda: [] if self.cut else engines)
-        service = SimpleNamespace(store=store, outside=engines, in_cluster=trio.Event())
+        service = SimpleNamespace(store=store, external=engines, in_cluster=trio.Event())
         service.in_cluster.set()
         service.network = SimpleNamespace(
             members=SimpleNamespace(removed={}, removed_by_operator=(), name_of=str)
@@ -178,9 +178,7 @@ async def test_only_what_lies_in_shared_pools_can_restart_elsewhere(host):
     async with host.running() as parts:
         machine = await create(parts, "db", start=False)
         assert machine.on_node_loss == "wait"
-        with pytest.raises(
-            VmConflictError, match="root lies in the pool local, which is not shared"
-        ):
+        with pytest.raises(VmConflictError, match=r"root .*pool local.*not shared"):
             await parts.vms.edit(EditVm(vm="db", on_node_loss="restart"))
 
 
@@ -193,7 +191,7 @@ async def test_machines_that_are_lost_together_still_keep_away_from_each_other(h
             described[name] = hosted.encode_spec(machine.id)
             await hosted.drop(machine.id)
         ranks = await hosted.rank_vms(described, ())
-        assert ranks == {"web": 0, "db": "web is there, and keeps away from db"}
+        assert ranks == {"web": 0, "db": "web on this node has an anti-affinity rule against db"}
 
 
 async def test_no_vm_is_taken_over_from_a_different_pool_of_the_same_name(hosts, tmp_path):
@@ -208,7 +206,7 @@ async def test_no_vm_is_taken_over_from_a_different_pool_of_the_same_name(hosts,
         await b.pools.accept(b.pools.get("team"))
         # An old copy of the VM's files, which would start.
         shutil.copytree(tmp_path / "a/machines", tmp_path / "b/machines", dirs_exist_ok=True)
-        with pytest.raises(VmUnavailableError, match="another identity"):
+        with pytest.raises(VmUnavailableError, match="different identity"):
             await b.swarm.failover._hosted.adopt(vm.id, described, "a")
         assert not b.inventory.vms
 

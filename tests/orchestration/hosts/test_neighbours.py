@@ -93,7 +93,7 @@ async def test_equal_names_are_refused_with_all_that_may_be_meant(board):
     Host(board, "b", "web"), Host(board, "c", "web")
     with pytest.raises(VmInvalidError) as caught:
         await a.neighbours.find_owner("web")
-    assert caught.value.why == "there are web@b, web@c"
+    assert "web@b, web@c" in caught.value.why
 
 
 async def test_a_machine_that_moves_is_one_machine(board):
@@ -113,17 +113,17 @@ async def test_a_node_that_hangs_keeps_its_machines_and_holds_nobody_up(board, a
     ):
         if patience == neighbours.SHORT_TIMEOUT_SECONDS:
             assert (await a.neighbours.find_owner("db")).node.name == "b", "it may be busy"
-            board.nodes["a"].sees = dict
+            board.nodes["a"].round_trips = dict
         began = trio.current_time()
         hangs, answers = await a.neighbours.query_all()
         assert trio.current_time() - began == pytest.approx(patience)
         assert (hangs.state, answers.state) == ("silent", "answers")
         assert [vm["name"] for vm in hangs.vms] == ["db"]
-    with pytest.raises(VmUnresponsiveError, match="db is on b, which does not answer"):
+    with pytest.raises(VmUnresponsiveError, match="db is on b"):
         await a.neighbours.find_owner("db")
     with pytest.raises(VmNotFoundError) as caught:
         await a.neighbours.find_owner("mail")
-    assert "b cannot be asked" in caught.value.why
+    assert "unreachable: b" in caught.value.why
     b.hangs = False
     assert (await a.neighbours.find_owner("db")).state == "answers"
     assert len(c.asked) > 1
@@ -175,7 +175,7 @@ async def test_a_node_that_reports_is_not_asked_and_one_of_a_release_before_is(
         assert questions.count(("host.read", "request")) == len(older.asked) == 4
         assert b.store.exchange.replica.versions() == before
         # What comes by way of others is no sign that it would answer.
-        board.nodes["a"].sees = dict
+        board.nodes["a"].round_trips = dict
         b.have("web")
         assert (await known())[0] == ("silent", {"web"})
         nursery.cancel_scope.cancel()
@@ -213,7 +213,7 @@ async def test_a_node_that_starts_is_no_older_release(board):
     async def room(node, body):
         return {"cordoned": True, "free_bytes": 5}
 
-    other.answer("vm.room", room)
+    other.register_handler("vm.room", room)
     [found] = await a.neighbours.query_all()
     assert (
         found.state,
@@ -229,14 +229,14 @@ async def test_what_means_nothing_here_is_said_and_breaks_nothing(board):
     async def nonsense(node, body):
         return {"host": {"id": "b", "name": "b", "version": "9", "pools": 7}, "vms": []}
 
-    other.answer("host.read", nonsense)
+    other.register_handler("host.read", nonsense)
     [found] = await a.neighbours.query_all()
     assert (found.state, "invalid" in found.why) == ("silent", True)
 
     async def wrong_type(node, body):
         return {"host": 7}
 
-    other.answer("host.read", wrong_type)
+    other.register_handler("host.read", wrong_type)
     [found] = await a.neighbours.query_all()
     assert (found.state, "invalid" in found.why) == ("silent", True)
 
@@ -244,7 +244,7 @@ async def test_what_means_nothing_here_is_said_and_breaks_nothing(board):
 def test_a_host_is_read_back_and_what_newer_releases_add_is_ignored():
     host = HostStatus("a", "node-a", "0.2.0", labels={"rack": "3"}, memory_limit_bytes=9)
     assert read_host(host.to_wire() | {"colour": "red"}) == host._replace(pools=[], images=[])
-    with pytest.raises(ValueError, match="cpus is no int"):
+    with pytest.raises(ValueError, match=r"cpus .* int"):
         read_host(host.to_wire() | {"cpus": "many"})
 
 
@@ -259,5 +259,5 @@ def test_a_node_is_named_by_name_id_or_the_beginning_of_it(board):
     assert a.find("AAAA1") == a.own == a.find("aaaa")
     with pytest.raises(VmInvalidError):
         a.find("bbbb")
-    with pytest.raises(VmNotFoundError, match="there is no node x"):
+    with pytest.raises(VmNotFoundError, match="node x"):
         a.find("x")

@@ -175,7 +175,7 @@ async def test_an_import_that_ends_after_the_nodes_were_asked_keeps_its_name(ope
 
         b.image_catalog.query_hosts = overtaken
         task = await b.tasks.wait_ended((await start_import(b, "base", b"2")).id)
-        assert task.error["why"] == "it has another content, on a"
+        assert task.error["why"].endswith("different content is on a")
 
 
 async def test_duplicates_of_an_older_release_stay_reachable(open_site):
@@ -201,7 +201,7 @@ async def test_the_names_and_uses_of_an_older_node_count(open_site):
         a, old = await site.start("a"), await site.start("old", older=True)
         await imported(old, "base")
         taken = await a.tasks.wait_ended((await start_import(a, "base", b"2")).id)
-        assert taken.error["why"] == "it has another content, on old"
+        assert taken.error["why"].endswith("different content is on old")
         await created(old, "web", image="base")
         await created(a, "db", image="base")
         await delete_vm(a, "db")
@@ -217,7 +217,7 @@ async def test_the_names_and_uses_of_an_older_node_count(open_site):
         with pytest.raises(VmConflictError, match=r"in use by box \(old\)"):
             await deleted(a, "setup")
         await site.stop("old")
-        with pytest.raises(VmUnavailableError, match="old does not answer"):
+        with pytest.raises(VmUnavailableError, match="old is unreachable"):
             await deleted(a, "setup")
 
 
@@ -276,9 +276,7 @@ async def test_an_import_is_not_answered_with_an_image_that_is_being_deleted(ope
         await deleted(a, "setup")
         b = await site.start("b", quorum=False)
         task = await start_import(b, "setup", kind="iso", pool="team")
-        assert (await b.tasks.wait_ended(task.id)).error[
-            "what"
-        ] == "there is an image setup already"
+        assert "setup already exists" in (await b.tasks.wait_ended(task.id)).error["what"]
 
 
 async def test_a_shared_image_is_not_deleted_before_the_state_runs(open_site, monkeypatch):
@@ -313,7 +311,7 @@ async def test_an_archive_is_not_imported_without_the_image_that_it_reuses(open_
         monkeypatch.setattr("novacron.vm.archive.unpack", unpack)
         monkeypatch.setattr(a.admission.names.cluster, "reserve", reserve)
         task = await a.tasks.wait_ended((await a.imports.receive("", 0, "test", chunks())).id)
-        assert "was deleted meanwhile" in task.error["why"]
+        assert "was deleted" in task.error["why"]
         assert not a.inventory.vms
 
 

@@ -208,7 +208,7 @@ async def test_a_line_that_breaks_leaves_one_that_runs(hosts, monkeypatch, metho
         assert not (await runs(a) and await runs(b))
         if method == "vm.take":
             assert not await runs(a)
-            with pytest.raises(VmConflictError, match="may run on b already"):
+            with pytest.raises(VmConflictError, match="running on b"):
                 await a.vms.resume(OfVm(vm="web"))
         else:
             assert await runs(a)
@@ -235,7 +235,7 @@ async def test_a_node_that_is_gone_for_good_is_not_waited_for(hosts):
             await a.vms.resume(OfVm(vm="web"))
         [settling] = a.tasks.list("active")
         await until(
-            lambda: "asking b since" in a.tasks.view(settling["id"])["progress"]["text"],
+            lambda: "for b to report" in a.tasks.view(settling["id"])["progress"]["text"],
             "a question",
         )
         await a.tasks.cancel(settling["id"])
@@ -250,7 +250,7 @@ async def test_a_guest_that_does_not_shut_down_runs_on(hosts, monkeypatch):
         error = await failure(
             a, await a.migration.migrate(MigrateVm(vm="web", to="b", offline=True), "test")
         )
-        assert error["what"] == "web has not shut down"
+        assert "web did not shut down" in error["what"]
         assert await runs(a)
 
 

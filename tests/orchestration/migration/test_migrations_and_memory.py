@@ -13,7 +13,9 @@ pytestmark = pytest.mark.slow
 
 async def move_slowly(parts):
     task = await parts.migration.migrate(MigrateVm(vm="web", to="b", limit_bps=1000), "test")
-    await until(lambda: "its memory" in str(parts.tasks.view(task.id)["progress"]), "its memory")
+    await until(
+        lambda: "sending memory" in str(parts.tasks.view(task.id)["progress"]), "its memory"
+    )
     return task
 
 

@@ -23,7 +23,7 @@ async def test_it_is_slowed_down_until_it_has_moved(hosts):
             view = await a.tasks.watch(task.id, view["version"], 5)
             texts.add(view["progress"]["text"])
         await ended(a, task)
-        assert any("slowed down by" in text for text in texts), texts
+        assert any("throttled by" in text for text in texts), texts
         assert (await shell(b, "memory check")).startswith("good")
 
 

@@ -127,7 +127,7 @@ async def test_a_migration_is_queued_behind_a_task_that_ends_qemu(hosts, monkeyp
     cpu_of = source.query_guest_cpu
 
     async def ends_meanwhile(guest, model):
-        await guest.end()
+        await guest.terminate()
         return await cpu_of(guest, model)
 
     monkeypatch.setattr(source, "query_guest_cpu", ends_meanwhile)

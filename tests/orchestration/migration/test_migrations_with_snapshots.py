@@ -125,7 +125,7 @@ async def test_an_older_node_is_not_given_what_it_would_lose(hosts, monkeypatch)
             return {"missing": (await answer(node, body))["missing"]}
 
         b.arrivals._peers.register_handler("vm.offer", older)
-        with pytest.raises(VmUnavailableError, match="would lose them"):
+        with pytest.raises(VmUnavailableError, match="lose the snapshots"):
             await a.migration.migrate(MigrateVm(vm="web", to="b"), "test")
 
 

@@ -66,7 +66,7 @@ async def test_one_that_is_not_to_run_there_needs_no_memory_there(hosts):
         plan = await a.migration.dry_run(MigrateVm(vm="db", to="b", offline=True))
         assert wrong(plan).keys() == {"memory"}
         assert (await a.migration.dry_run(MigrateVm(vm="web", to="b")))["fits"]
-        with pytest.raises(VmConflictError, match="web cannot be on b in"):
+        with pytest.raises(VmConflictError, match="web to b within"):
             await a.migration.migrate(MigrateVm(vm="web", to="b", deadline_seconds=0.1), "test")
         task = await a.migration.migrate(MigrateVm(vm="web", to="b", deadline_seconds=3600), "test")
         await ended(a, task)

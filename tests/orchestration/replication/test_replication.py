@@ -241,7 +241,7 @@ async def test_a_replica_follows_its_machine_and_leaves_a_node_that_fails(
 
         monkeypatch.setattr(a.pools, "_reserved_bytes", 2**60)
         await hurry(b)
-        await until(lambda: "too little space" in state(b, "db")["replica"]["why"], "a refusal")
+        await until(lambda: "not enough space" in state(b, "db")["replica"]["why"], "a refusal")
         monkeypatch.setattr(service, "REASSIGN_SECONDS", 0)
         await until(lambda: not held_files(a), "the end of the old replica")
         assert await replica(c) == disks(b)
@@ -292,11 +292,11 @@ async def test_what_stands_against_a_replica_is_said(host, tmp_path_factory):
     async with host.running(**shared) as parts:
         await create(parts, "db", start=False, on_node_loss="restart", **HOURLY)
         await until(lambda: "no other node" in state(parts, "db")["replica"]["why"], "a reason")
-        assert state(parts, "db")["exposed"] == "no other node has a replica of it yet"
+        assert "no other node has a replica" in state(parts, "db")["exposed"]
         assert parts.swarm.failover.fencing_limits()["not_fenced_against"]
         with pytest.raises(VmConflictError, match="cannot restart on another node"):
             await parts.vms.edit(EditVm(vm="db", replicate_seconds=0))
-        with pytest.raises(VmConflictError, match="both a replica and files in the pool team"):
+        with pytest.raises(VmConflictError, match=r"both a replica and .*pool team"):
             await parts.vms.add_disk(AddDisk(vm="db", name="d", size_bytes=1, pool="team"), "")
 
 

@@ -113,8 +113,8 @@ async def test_machines_keep_together_and_apart(pair):
     placement = await b.swarm.scheduler.plan(OfVm(vm="web"))
     assert (placement["node"], placement["decided_by"]) == ("b", "room")
     [unfit] = placement["excluded"]
-    assert unfit["why"] == "web-2 is there, and keeps away from web"
-    with pytest.raises(VmConflictError, match="web is here, and the two keep away from each other"):
+    assert unfit["why"] == "web-2 on this node has an anti-affinity rule against web"
+    with pytest.raises(VmConflictError, match=r"anti-affinity .*web"):
         await b.vms.create(CreateVm(name="x", disk_bytes=MIB, away_from=("web",)), "ann")
 
 
@@ -124,22 +124,22 @@ async def test_a_host_can_be_emptied_although_machines_are_to_be_apart(pair):
     await create(b, "db", start=False, away_from=("web",))
     [move] = (await a.drains.plan(DrainNode()))["moves"]
     assert (move["vm"], move["node"]) == ("web", "b")
-    assert "beside a machine that it is to be apart from" in move["why"]
+    assert "violates an anti-affinity rule" in move["why"]
 
 
 async def test_what_no_host_can_take_is_refused_with_the_reason_of_each(pair):
     a, b = pair
     await create(b, "web", start=False)
-    with pytest.raises(VmConflictError, match="b has it"):
+    with pytest.raises(VmConflictError, match=r"already exists.* on b\."):
         await made(a, "Web")
-    with pytest.raises(VmNotFoundError, match="there is no virtual machine wep"):
+    with pytest.raises(VmNotFoundError, match="VM wep"):
         await made(a, "db", near=("wep",))
-    with pytest.raises(VmNotFoundError, match="there is no image plan9"):
+    with pytest.raises(VmNotFoundError, match="image plan9"):
         await made(a, "db", image="plan9")
     await b.admission.cordon("new disks")
     with pytest.raises(VmCapacityError) as caught:
         await made(a, "db", where={"rack": "2"})
-    assert caught.value.why == "a: its label rack is not set, not 2; b: it is cordoned: new disks"
+    assert caught.value.why == "a: label rack is not set, not 2; b: node is cordoned: new disks"
 
 
 async def test_what_is_bound_to_a_host_stays_there(pair):
@@ -147,7 +147,7 @@ async def test_what_is_bound_to_a_host_stays_there(pair):
     await a.admission.cordon("")
     port = {"host_port": 8080, "guest_port": 80}
     plan = await a.swarm.scheduler.plan_new(CreateVm(name="x", disk_bytes=MIB, publish=(port,)))
-    assert plan["excluded"][1]["why"] == "it is to be on another node"
+    assert "tied to another node" in plan["excluded"][1]["why"]
     everywhere = port | {"host_address": "0.0.0.0"}
     wanted = CreateVm(name="x", disk_bytes=MIB, publish=(everywhere,))
     assert (await a.swarm.scheduler.plan_new(wanted))["node"] == "b"

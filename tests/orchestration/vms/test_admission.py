@@ -31,13 +31,13 @@ async def test_a_cordon_outlives_the_node_and_ends_when_it_is_told_to(data_direc
     records, admission = await started()
     with pytest.raises(VmConflictError) as caught:
         admission.check_cordon("web")
-    assert caught.value.why.startswith("it is cordoned until 2")
+    assert "cordoned until 2" in caught.value.why
     assert caught.value.why.endswith(": new disks")
     assert admission.view([])["until"] == until
     monkeypatch.setattr(time, "time", lambda: until)
     admission.check_cordon("web")
     assert admission.view([])["cordoned"] is False
     await admission.cordon("for good")
-    with pytest.raises(VmConflictError, match="cannot put web on this node"):
+    with pytest.raises(VmConflictError, match=r"web .*cordoned"):
         admission.check_cordon("web")
     await records.close()

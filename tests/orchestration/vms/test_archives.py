@@ -45,9 +45,9 @@ async def test_a_running_machine_is_exported_and_imported_as_another(host):
         assert parts.inventory.find_vm("web").snapshots == ()
         assert await shell(parts, "cat /mnt/disk") == "kept"
 
-        with pytest.raises(VmConflictError, match="there is a virtual machine web already"):
+        with pytest.raises(VmConflictError, match="web already exists"):
             await take_in(parts, data, "web")
-        assert "web already" in (await failure(parts, await take_in(parts, data)))["what"]
+        assert "web already exists" in (await failure(parts, await take_in(parts, data)))["what"]
         broken = data[: len(data) // 2] + b"damaged" + data[len(data) // 2 + 7 :]
         await failure(parts, await take_in(parts, broken, "broken"))
         assert [vm["name"] for vm in parts.vms.list()] == ["web"]

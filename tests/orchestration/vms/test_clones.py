@@ -76,5 +76,5 @@ async def test_copies_of_a_machine_from_an_image_share_the_image(host, tmp_path)
         directory = vm_directory(parts, parts.inventory.find_vm("copy"))
         assert next(directory.glob("root*.qcow2")).stat().st_blocks * 512 < MIB
         assert parts.images.view("base")["used_by"] == ["copy", "web"]
-        with pytest.raises(VmConflictError, match="there is a virtual machine copy already"):
+        with pytest.raises(VmConflictError, match="copy already exists"):
             await clone(parts, "copy")

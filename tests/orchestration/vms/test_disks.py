@@ -121,7 +121,7 @@ async def test_a_guest_that_does_not_let_go_keeps_its_disk(host, monkeypatch):
         with monkeypatch.context() as patched:
             patched.setattr(hot_plug, "UNPLUG_TIMEOUT_SECONDS", 1.0)
             error = await failure(parts, await parts.vms.remove_disk(wanted, "test"))
-        assert error["what"] == "web does not let its disk data go"
+        assert "did not release disk data" in error["what"]
         assert [disk.name for disk in parts.inventory.find_vm("web").disks][-1] == "data"
         await parts.vms.resume(OfVm(vm="web"))
         await remove(parts, "data")
@@ -134,13 +134,13 @@ async def test_what_cannot_be_is_refused_with_a_remedy(host, tmp_path):
     async with host.running(pools={"other": str(place)}) as parts:
         await create(parts, "web")
         await add(parts, "big", 4 * MIB)
-        with pytest.raises(VmConflictError, match="web has a disk root already"):
+        with pytest.raises(VmConflictError, match=r"already has .* root"):
             await add(parts, "root")
-        with pytest.raises(VmInvalidError, match="serial number of up to 20 characters"):
+        with pytest.raises(VmInvalidError, match="20 characters"):
             await add(parts, "a-name-of-more-than-20-letters")
-        with pytest.raises(VmInvalidError, match="cannot make a disk smaller"):
+        with pytest.raises(VmInvalidError, match="shrink"):
             await resize(parts, "big", MIB)
-        with pytest.raises(VmInvalidError, match="has 1 MiB already"):
+        with pytest.raises(VmInvalidError, match="already 1 MiB"):
             await resize(parts, "root", MIB)
         with pytest.raises(VmNotFoundError, match="Did you mean root"):
             await resize(parts, "rot", MIB)
@@ -148,7 +148,7 @@ async def test_what_cannot_be_is_refused_with_a_remedy(host, tmp_path):
             await remove(parts, "root")
         wanted = AddDisk(vm="web", name="data", size_bytes=MIB, pool="other")
         error = await failure(parts, await parts.vms.add_disk(wanted, "test"))
-        assert "stop it first" in error["remedy"]
+        assert "stop the VM" in error["remedy"]
         await ended(parts, await parts.vms.stop(StopVm(vm="web", force=True), "test"))
         await add(parts, "data", pool="other")
         await ended(parts, await parts.vms.start(OfVm(vm="web"), "test"))

@@ -34,7 +34,7 @@ async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_ask
         async with await guest.connect_port(80) as stream:
             await stream.send_all(b"GET / HTTP/1.0\r\n\r\n")
             assert (await stream.receive_some()).startswith(b"HTTP/1.")
-        with pytest.raises(VmUnresponsiveError, match="nothing answers on port 81"):
+        with pytest.raises(VmUnresponsiveError, match="port 81"):
             await guest.connect_port(81)
 
         async with await parts.vms.console("web") as console:
@@ -44,7 +44,7 @@ async def test_a_guest_answers_by_agent_console_and_port_and_shuts_down_when_ask
                 said += await console.receive_some()
 
         await ended(parts, await parts.vms.stop(StopVm(vm="web"), "test"))
-        assert "its guest shut down" in state(parts, "web")["last_exit"]
+        assert "guest shut down" in state(parts, "web")["last_exit"]
         assert state(parts, "web")["wanted"] == "stopped"
 
 

@@ -133,14 +133,14 @@ async def test_what_cannot_work_is_refused_before_anything_is_made(host):
         async with host.running() as parts:
             await create(parts, "web")
             cases = [
-                (VmConflictError, "there is a virtual machine web", {"name": "WEB"}),
-                (VmNotFoundError, "there is no image nowhere", {"image": "nowhere"}),
-                (VmInvalidError, "it is given twice", {"publish": [_port(1025), _port(1025)]}),
-                (VmInvalidError, "nothing to start from", {"disk_bytes": None}),
-                (VmNotFoundError, "no pool", {"pool": "fast"}),
-                (VmCapacityError, "too large for this host", {"memory_bytes": 2**47}),
-                (VmConflictError, f"taken by pid {os.getpid()}", {"publish": [_port(port)]}),
-                (VmInvalidError, "this node offers no bridge", {"bridge": "br0"}),
+                (VmConflictError, "web already exists", {"name": "WEB"}),
+                (VmNotFoundError, "image nowhere", {"image": "nowhere"}),
+                (VmInvalidError, "twice", {"publish": [_port(1025), _port(1025)]}),
+                (VmInvalidError, "no boot source", {"disk_bytes": None}),
+                (VmNotFoundError, "pool fast", {"pool": "fast"}),
+                (VmCapacityError, "too large", {"memory_bytes": 2**47}),
+                (VmConflictError, f"pid {os.getpid()}", {"publish": [_port(port)]}),
+                (VmInvalidError, "br0.*no bridge", {"bridge": "br0"}),
             ]
             for kind, text, more in cases:
                 with pytest.raises(kind, match=text):
@@ -185,7 +185,7 @@ async def test_a_port_that_is_taken_is_refused_to_a_running_machine_too(host):
         async with host.running() as parts:
             await create(parts, "web", publish=[_port(free)])
             wanted = [_port(free), _port(taken.getsockname()[1])]
-            with pytest.raises(VmConflictError, match=f"taken by pid {os.getpid()}"):
+            with pytest.raises(VmConflictError, match=f"pid {os.getpid()}"):
                 await parts.vms.edit(EditVm(vm="web", publish=wanted))
             assert not (await parts.vms.edit(EditVm(vm="web", publish=wanted[:1])))[
                 "restart_needed"

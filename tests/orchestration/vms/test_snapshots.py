@@ -159,7 +159,7 @@ async def test_what_cannot_be_kept_or_found_is_refused_at_once(host):
     async with host.running() as parts:
         await create(parts, "web", start=False)
         await take(parts, "first")
-        with pytest.raises(VmConflictError, match="web has a snapshot first already"):
+        with pytest.raises(VmConflictError, match=r"already has .* first"):
             await take(parts, "First")
         with pytest.raises(VmNotFoundError, match="Did you mean first"):
             await restore(parts, "frist")
@@ -206,7 +206,7 @@ async def test_a_failure_leaves_the_machine_running_on_whole_disks(host, monkeyp
         os.truncate(memory, 10 * MIB)
         wanted = RestoreSnapshot(vm="web", snapshot="first")
         error = await failure(parts, await parts.vms.restore(wanted, "test"))
-        assert "cannot take up the saved memory of web" in error["what"]
+        assert "saved memory of web" in error["what"]
         await idle(parts)
         await answering(parts)
         assert await shell(parts, "mkdir /mnt; mount /dev/vda /mnt; cat /mnt/disk") == "two"

@@ -168,17 +168,17 @@ def test_user_data_are_read_as_editors_save_them(saved: bytes | str) -> None:
 @pytest.mark.parametrize(
     ("saved", "why"),
     [
-        ("packages: [vim]\n", "begin them with the line #cloud-config|Begin them"),
-        ("#cloud-config\npackages: [vim\nx: 1\n", "no YAML in line 3"),
-        ("#cloud-config\n\tpackages: x\n", "no YAML in line 2"),
-        ("#cloud-config\n- vim\n", "nothing like"),
-        ("#cloud-config\n", "nothing like"),
+        ("packages: [vim]\n", "the line #cloud-config"),
+        ("#cloud-config\npackages: [vim\nx: 1\n", "invalid YAML in line 3"),
+        ("#cloud-config\n\tpackages: x\n", "invalid YAML in line 2"),
+        ("#cloud-config\n- vim\n", "not a YAML mapping"),
+        ("#cloud-config\n", "not a YAML mapping"),
         (CONFIG.encode("latin-1"), "neither UTF-8 nor UTF-16"),
-        (b"#!\0\0\1\2", "no text"),
-        (gzip.compress(b"x", mtime=0)[:-5], "packed, and damaged"),
-        ("#!" + "x" * 2**20, "larger than 1 MiB"),
-        (gzip.compress(bytes(10**7), mtime=0), "no text"),
-        ("Content-Type: text/plain\n\nx", "without parts"),
+        (b"#!\0\0\1\2", "binary"),
+        (gzip.compress(b"x", mtime=0)[:-5], "gzip data is corrupt"),
+        ("#!" + "x" * 2**20, "exceeds 1 MiB"),
+        (gzip.compress(bytes(10**7), mtime=0), "binary"),
+        ("Content-Type: text/plain\n\nx", "not multipart"),
     ],
 )
 def test_what_cloud_init_would_pass_over_is_refused(saved: bytes | str, why: str) -> None:

@@ -69,12 +69,12 @@ def test_a_private_key_is_refused_loudly(pair: tuple[str, str]) -> None:
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("", "there is none in it"),
-        ("~/.ssh/id.pub", "no public key"),
-        ("ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIO0z", "damaged or cut off"),
-        ("ssh-rsa AAAAC3NzaC1lZDI1NTE5AAAAAXg=", "damaged"),
+        ("", "no public key"),
+        ("~/.ssh/id.pub", "not a public key"),
+        ("ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIO0z", "truncated"),
+        ("ssh-rsa AAAAC3NzaC1lZDI1NTE5AAAAAXg=", "corrupt"),
         ("ssh-dss AAAAB3NzaC1kc3MAAAABeA==", "DSA"),
-        ("-----BEGIN PUBLIC KEY-----\nMIIB\n-----END PUBLIC KEY-----", "OpenSSH does not read"),
+        ("-----BEGIN PUBLIC KEY-----\nMIIB\n-----END PUBLIC KEY-----", "not in OpenSSH format"),
     ],
 )
 def test_what_is_no_public_key_is_refused(text: str, why: str) -> None:

@@ -63,7 +63,7 @@ async def test_only_the_nodes_user_is_served(path: Path) -> None:
         await network.ping()
         with as_user("daemon"):
             os.close(await network.open_tap("br0"))
-        with as_user("nobody"), pytest.raises(VmUnavailableError, match="refuses user"):
+        with as_user("nobody"), pytest.raises(VmUnavailableError, match="denied access"):
             await network.open_tap("br0")
         assert taps() == []
 

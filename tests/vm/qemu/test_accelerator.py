@@ -46,7 +46,7 @@ def test_a_kvm_that_fails_is_quoted() -> None:
         "create: Device or resource busy"
         in parse_probe_output("create: Device or resource busy\n").why
     )
-    assert "without a word" in parse_probe_output("").why
+    assert "no output" in parse_probe_output("").why
 
 
 async def test_a_device_that_only_the_launcher_may_open_is_tested(
@@ -54,4 +54,4 @@ async def test_a_device_that_only_the_launcher_may_open_is_tested(
 ) -> None:
     monkeypatch.setattr(accelerator, "KVM_DEVICE", os.devnull)
     monkeypatch.setattr(os, "access", lambda *_, **__: False)  # as under DevicePolicy=closed
-    assert "there is no" not in (await probe("auto", launcher)).why
+    assert "does not exist" not in (await probe("auto", launcher)).why

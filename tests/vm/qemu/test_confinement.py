@@ -114,7 +114,7 @@ async def test_a_file_that_it_is_to_use_and_that_is_missing_is_named(
 ) -> None:
     machine = lay_out(launcher_data)
     launch = Launch("machine", ("/bin/true",), str(machine), read_only=("/no/image",))
-    with pytest.raises(VmUnavailableError, match="cannot allow the use of /no/image: No such file"):
+    with pytest.raises(VmUnavailableError, match="/no/image: No such file"):
         await launcher.start(launch)
 
 
@@ -261,9 +261,9 @@ async def test_a_node_and_a_launcher_of_two_users_share_the_files_of_machines(
             os.kill(child.pid, 9)
         await launcher.kill("other", 9)
         await wait_for_exit(child.pid, child.started)
-        with pytest.raises(VmUnavailableError, match="only its own user may name a program"):
+        with pytest.raises(VmUnavailableError, match="may name a program"):
             await launcher._request("upgrade", "/bin/true")
         await launcher.upgrade()
     open_data.root.chmod(0o711)
-    with as_user(2, 2), pytest.raises(VmUnavailableError, match="this user may not ask"):
+    with as_user(2, 2), pytest.raises(VmUnavailableError, match="permission denied"):
         await launcher.children()

@@ -21,5 +21,5 @@ async def test_the_end_of_qemu_is_not_taken_for_the_guests_end_of_a_connection()
         assert await connection.receive_some() == b"row 1"
         assert await connection.receive_some() == b""
         guest.execute.side_effect = VmUnresponsiveError("it closed its monitor")
-        with pytest.raises(VmUnresponsiveError, match="cut short"):
+        with pytest.raises(VmUnresponsiveError, match="interrupted"):
             await connection.receive_some()

@@ -84,7 +84,7 @@ async def test_a_program_that_outlasts_its_time_is_told_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
 ) -> None:
     monkeypatch.setattr(guest_agent, "TIMEOUT_SECONDS", 0.1)
-    with pytest.raises(VmUnresponsiveError, match="make has not ended in web"):
+    with pytest.raises(VmUnresponsiveError, match="make did not finish"):
         await _run(tmp_path / "agent", set(range(2, 1000)), within=1)
 
 
@@ -126,7 +126,7 @@ NO_ANSWERS = {
 async def test_an_answer_outside_the_protocol_counts_as_no_agent(
     tmp_path: Path, command: str, name: str
 ) -> None:
-    with pytest.raises(VmUnresponsiveError, match="invalid answer"):
+    with pytest.raises(VmUnresponsiveError, match="invalid response"):
         await _ask(tmp_path / "agent", command, NO_ANSWERS[name])
 
 
@@ -162,7 +162,7 @@ async def test_a_guest_that_answers_the_handshake_with_anything_else_has_no_agen
 async def test_a_result_with_an_invalid_field_counts_as_no_agent(
     tmp_path: Path, command: str, result: object
 ) -> None:
-    with pytest.raises(VmUnresponsiveError, match="invalid answer"):
+    with pytest.raises(VmUnresponsiveError, match="invalid response"):
         await _ask(tmp_path / "agent", command, _returns(result))
 
 

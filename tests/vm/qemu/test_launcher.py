@@ -128,7 +128,7 @@ async def test_one_that_runs_is_neither_started_again_nor_forgotten(
     launcher: Launcher, place: Path
 ) -> None:
     child = await launcher.start(shell(place, "sleep 1000"))
-    with pytest.raises(VmConflictError, match=f"runs, as process {child.pid}"):
+    with pytest.raises(VmConflictError, match=f"pid {child.pid}"):
         await launcher.start(shell(place, "sleep 1000"))
     with pytest.raises(VmConflictError):
         await launcher.forget("machine")

@@ -70,10 +70,10 @@ async def test_a_pool_that_is_missing_is_reported_and_the_others_work(
     )
     text = "\n".join(sorted(map(str, await pools.prepare())))
     assert "pool file: " in text
-    assert f"there is no directory {tmp_path / 'gone'}: it may not be mounted" in text
-    assert "a/b is no absolute path" in text
-    assert "pool local: this name belongs to" in text
-    assert "vm.shared_pools names it" in text
+    assert f"{tmp_path / 'gone'} does not exist; it may not be mounted" in text
+    assert "a/b is not an absolute path" in text
+    assert "pool local: the name is reserved" in text
+    assert "in vm.shared_pools, but not" in text
     assert text.count("\n") == 4
     assert not (tmp_path / "gone").exists()
     await pools.require_space(pools.get("local"), 1, "x")
@@ -90,7 +90,7 @@ async def test_an_unknown_pool_is_answered_with_those_that_there_are(
     data_directory: DataDirectory,
 ) -> None:
     pools = await ready_pools(data_directory)
-    with pytest.raises(VmNotFoundError, match=r"no pool fast.*Use one of: local"):
+    with pytest.raises(VmNotFoundError, match=r"pool fast.*Use one of: local"):
         pools.get("fast")
 
 
@@ -105,7 +105,7 @@ async def test_the_reserve_is_left_alone(data_directory: DataDirectory, small_di
     await pools.require_space(small, 300_000, "image a")
     with pytest.raises(
         VmCapacityError,
-        match=r"too little space for image a in the pool small: it needs 488\.3 KiB",
+        match=r"image a in pool small: 488\.3 KiB needed",
     ):
         await pools.require_space(small, 500_000, "image a")
 
@@ -130,7 +130,7 @@ async def test_a_directory_that_does_not_answer_holds_nobody_for_ever(
     monkeypatch.setattr(module, "_read_space", lambda pool: over.wait(60))
     try:
         for _ in range(4):
-            with pytest.raises(VmUnavailableError, match="does not answer"):
+            with pytest.raises(VmUnavailableError, match="not responding"):
                 await pools.space(pools.get("local"))
     finally:
         over.set()

@@ -58,9 +58,7 @@ async def test_progress_is_told(tmp_path: Path) -> None:
 
 async def test_one_that_hangs_ends_at_its_deadline(program: Path, no_leaks: None) -> None:
     _script(program, "exec sleep 60")
-    with pytest.raises(
-        VmUnresponsiveError, match=r"cannot look: qemu-img read and wrote nothing for 0\.1 s"
-    ):
+    with pytest.raises(VmUnresponsiveError, match=r"cannot look: .*no I/O for 0\.1 s"):
         await qemu_img.run("info", "x", what="look", stall_seconds=0.1)
 
 
@@ -104,7 +102,7 @@ def in_use(tmp_path: Path) -> Iterator[Path]:
 
 
 async def test_a_disk_in_use_is_left_alone(in_use: Path) -> None:
-    with pytest.raises(VmConflictError, match=r"a running machine uses the disk\. Stop it first"):
+    with pytest.raises(VmConflictError, match=r"running VM\. Stop"):
         await qemu_img.resize(in_use, 16 * MIB, format="qcow2", what="resize")
     assert qcow2.read_header(in_use).size_bytes == 8 * MIB
     layer = in_use.with_name("b.qcow2")
@@ -116,7 +114,7 @@ async def test_a_disk_in_use_is_left_alone(in_use: Path) -> None:
     [
         (1, "qemu-img: error while writing: No space left on device\n", VmCapacityError, "full"),
         (1, "qemu-img: Could not open 'x': Cannot allocate memory", VmInvalidError, "more memory"),
-        (-24, "", VmInvalidError, "more memory or time"),
+        (-24, "", VmInvalidError, "CPU time"),
         (-9, "", VmUnavailableError, "killed by SIGKILL"),
         (-15, "", VmUnavailableError, "killed by SIGTERM"),
         (-3, "", VmUnavailableError, "killed by SIGQUIT"),

@@ -56,7 +56,7 @@ def test_a_file_system_without_partitions_is_a_disk(command: tuple[str, ...], di
     if command[0] == "mke2fs":
         with disk.open("r+b") as file:
             file.truncate(12 * MIB)
-        with pytest.raises(VmInvalidError, match=f"speaks of {16 * MIB} bytes"):
+        with pytest.raises(VmInvalidError, match=f"needs {16 * MIB} bytes"):
             _look(disk)
 
 
@@ -71,14 +71,14 @@ def test_a_partition_table_is_a_disk_until_its_copy_at_the_end_is_missing(
     assert _look(disk) == ImageFormat("disk", "raw", 16 * MIB)
     with disk.open("r+b") as file:
         file.truncate(16 * MIB - 512)
-    with pytest.raises(VmInvalidError, match="its end is missing"):
+    with pytest.raises(VmInvalidError, match="truncated"):
         _look(disk)
 
 
 def test_anything_is_a_kernel_and_a_disk_for_who_says_so(disk: Path) -> None:
     assert _look(disk, "boot") == ImageFormat("boot", "raw", 16 * MIB)
     assert _look(disk, "disk") == ImageFormat("disk", "raw", 16 * MIB)
-    with pytest.raises(VmInvalidError, match="it is the image of a disk, not an ISO image"):
+    with pytest.raises(VmInvalidError, match="disk image, not an ISO"):
         _run("mkswap", disk)
         _look(disk, "iso")
 

@@ -148,31 +148,31 @@ def _damaged(path: Path) -> Path:
 @pytest.mark.parametrize(
     ("make", "why", "remedy"),
     [
-        (lambda p: _written(p, b""), "it is empty", "copy it again"),
-        (lambda p: _written(p, b"\n<!DOCTYPE html><html>"), "it is an HTML page", "the image itself"),
-        (lambda p: _written(p, b"404: Not Found\n"), "it is a text", "the image itself"),
+        (lambda p: _written(p, b""), "empty", "copy the file again"),
+        (lambda p: _written(p, b"\n<!DOCTYPE html><html>"), "HTML page", "direct link"),
+        (lambda p: _written(p, b"404: Not Found\n"), "is text", "the image itself"),
         (
             lambda p: _written(p, b"version https://git-lfs.github.com/spec/v1\noid sha256:1\n"),
-            "it is a text",
+            "is text",
             "git lfs pull",
         ),
-        (lambda p: _written(p, bytes(MIB)), "nothing in it looks like a disk", "--kind disk"),
-        (_packed, r"it is packed \(gzip\)", "gunzip a.img"),
-        (_tar, r"it is an appliance \(OVA\)", "tar xf a.img"),
+        (lambda p: _written(p, bytes(MIB)), "no partition table", "--kind disk"),
+        (_packed, r"compressed \(gzip\)", "gunzip a.img"),
+        (_tar, "OVA", "tar xf a.img"),
         (lambda p: _converted(p, "vmdk"), "VMDK", "qemu-img convert -f vmdk -O qcow2 a.img"),
         (lambda p: _converted(p, "vdi"), "VDI", "-f vdi"),
         (lambda p: _converted(p, "vhdx"), "VHDX", "-f vhdx"),
         (lambda p: _converted(p, "vpc"), "VHD", "-f vpc"),
         (lambda p: _converted(p, "vpc", "-o", "subformat=fixed"), "VHD", "-f vpc"),
-        (lambda p: _cut(raw_disk(p), 6 * MIB), "end is missing: partition 1", "SHA-256"),
-        (lambda p: _cut(qcow2_disk(p), 700_000), "end is missing", "SHA-256"),
-        (lambda p: _cut(qcow2_disk(p), 100), "end is missing", "SHA-256"),
-        (lambda p: _cut(_iso(p), 600_000), "end is missing", "SHA-256"),
-        (_overlay, "differs from another file, base.qcow2", "qemu-img convert"),
-        (_external, "its data lies in another file", "qemu-img convert"),
-        (_encrypted, "it is encrypted", "decrypted"),
-        (_damaged, "it is damaged", "SHA-256"),
-        (lambda p: qemu_img("create", "-f", "qcow2", p, "100T") and p, "are the most", "comes from"),
+        (lambda p: _cut(raw_disk(p), 6 * MIB), "truncated: partition 1", "SHA-256"),
+        (lambda p: _cut(qcow2_disk(p), 700_000), "truncated", "SHA-256"),
+        (lambda p: _cut(qcow2_disk(p), 100), "truncated", "SHA-256"),
+        (lambda p: _cut(_iso(p), 600_000), "truncated", "SHA-256"),
+        (_overlay, "backing file base.qcow2", "qemu-img convert"),
+        (_external, "external data file", "qemu-img convert"),
+        (_encrypted, "encrypted", "decrypt"),
+        (_damaged, "corrupt", "SHA-256"),
+        (lambda p: qemu_img("create", "-f", "qcow2", p, "100T") and p, "exceeds the limit", "source"),
     ],
 )  # fmt: skip
 async def test_what_cannot_be_used_is_refused_with_its_cause_and_the_remedy(
@@ -193,12 +193,12 @@ async def test_a_wrong_sum_or_size_keeps_an_image_away(
 ) -> None:
     pools = await ready_pools(data_directory)
     path = raw_disk(tmp_path / "a.img")
-    with pytest.raises(VmInvalidError, match=f"not {SUM}"):
+    with pytest.raises(VmInvalidError, match=f"expected {SUM}"):
         await imported(pools, path, sha256=SUM)
     for size in (path.stat().st_size - 5, path.stat().st_size + 5):
-        with pytest.raises(VmInvalidError, match=r"were announced, and (more|only)"):
+        with pytest.raises(VmInvalidError, match=r"expected \d+ bytes, but received (more|only)"):
             await imported(pools, path, size=size)
-    with pytest.raises(VmError, match=r"too little space for a\.img"):
+    with pytest.raises(VmError, match=r"not enough space for a\.img"):
         await imported(pools, path, size=2**60)
 
 
@@ -225,10 +225,10 @@ def test_a_sum_is_read_as_people_paste_it(text: str) -> None:
     ("text", "why"),
     [
         ("", "empty"),
-        (SUM[:-1], "64 characters"),
+        (SUM[:-1], "64 hexadecimal"),
         (SUM * 2, "SHA-512"),
         (SUM[:32], "MD5"),
-        (f"{SUM}  a\n{'0' * 64}  b\n", "there are 2 sums"),
+        (f"{SUM}  a\n{'0' * 64}  b\n", "2 checksums"),
     ],
 )
 def test_what_is_no_sum_is_refused(text: str, why: str) -> None:
