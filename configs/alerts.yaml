@@ -216,7 +216,7 @@ groups:
         annotations:
           summary: "{{ $labels.vm }} on {{ $labels.instance }} should be running but is not"
           description: The VM fails to start, hangs, or was paused by a full disk or a lost quorum. `novacron vm show` shows which.
-          runbook: docs/runbook/alerts.md#a-machine-does-not-run
+          runbook: docs/runbook/alerts.md#a-vm-is-not-running
 
       - alert: NovaCronVmCrashed
         expr: time() - novacron_vm_crash_timestamp_seconds < 900
@@ -224,7 +224,7 @@ groups:
         annotations:
           summary: "{{ $labels.vm }} on {{ $labels.instance }} crashed"
           description: "`novacron vm show` shows how the VM exited, and whether its restart policy restarted it."
-          runbook: docs/runbook/alerts.md#a-machine-does-not-run
+          runbook: docs/runbook/alerts.md#a-vm-is-not-running
 
       - alert: NovaCronVmTakenOver
         expr: time() - novacron_vm_takeover_timestamp_seconds < 900

@@ -78,7 +78,7 @@ def run_outages(directory: Path, rounds: int, outage: float, calm: float) -> dic
                     time.sleep(calm)
             watch.wait_for_sample()
         print_progress("\n")
-        acknowledged = {id for load in loads for id in load.on_acked}
+        acknowledged = {id for load in loads for id in load.acknowledged}
         stored = set(backends.postgresql.psql("SELECT id FROM api_token").split())
         outcomes = [outcome for load in loads for outcome in load.drain_outcomes()]
         by_path = count_statuses(outcomes)

@@ -84,7 +84,7 @@ class Load:
         self._stop = threading.Event()
         self._lock = threading.Lock()
         self._outcomes: list[Outcome] = []
-        self.on_acked: dict[str, str] = {}
+        self.acknowledged: dict[str, str] = {}
         """Secret by id of each token whose creation returned 201."""
         self._threads = [threading.Thread(target=self._read_loop)]
         self._threads += [
@@ -120,7 +120,7 @@ class Load:
             self._record(outcome)
             if outcome.status == 201:
                 with self._lock:
-                    self.on_acked[outcome.document["id"]] = outcome.document["secret"]
+                    self.acknowledged[outcome.document["id"]] = outcome.document["secret"]
             number += 1
 
     def _record(self, outcome: Outcome) -> None:

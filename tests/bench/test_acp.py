@@ -54,7 +54,7 @@ def test_round_trips_are_compared_with_the_least_of_all_streams_and_times() -> N
     found = trips.summarize(1)
     assert (found["rtt_ms"], found["min_rtt_ms"], found["rtt_ratio"]) == (30.0, 10.0, 3.0)
     assert (found["streams_open"], found["congestion_used"]) == (3, "bbr")
-    with pytest.raises(BenchError, match="did not tell of a round trip"):
+    with pytest.raises(BenchError, match="no round-trip time"):
         trips.summarize(2)
 
 
@@ -118,8 +118,8 @@ def test_the_summary_is_of_the_worst_rows(tmp_path: Path) -> None:
         (["--rounds", "0"], "--rounds must be at least 1"),
         (["--seconds", "1"], "--seconds must be 2 to 120"),
         (["--rate", "0"], "--rate must be 1 to 500"),
-        (["--parts", "queue,dance"], "'dance' is none of queue, transfers, tcp, halved"),
-        (["--congestion", "bbr,", "--rate", "1"], "'' is none of a name"),
+        (["--parts", "queue,dance"], "'dance': expected queue, transfers, tcp, halved"),
+        (["--congestion", "bbr,", "--rate", "1"], "'': expected a name"),
     ],
 )
 def test_a_path_that_makes_no_sense_is_refused(
@@ -146,7 +146,7 @@ def test_a_node_in_the_laboratory_sends_to_another_one_and_is_asked(
             assert trips.summarize(0)["min_rtt_ms"] >= 2
             assert bytes_by_port(path, [b.data_port, 1])[0] >= 1 << 20
             assert bytes_by_port(path, [b.data_port, 1])[1] == 0
-            with pytest.raises(BenchError, match="a node refused transfers"):
+            with pytest.raises(BenchError, match="rejected request transfers"):
                 a.send(tmp_path / "none", b, "none")
         assert [entry.name for entry in tmp_path.iterdir()] == ["source"]
 

@@ -86,7 +86,7 @@ def test_changed_bytes_are_found(source: Path) -> None:
     other.write_bytes(data)
     with (
         open_link(LinkSetup(), source, source.with_name("target")) as ends,
-        pytest.raises(BenchError, match="AMST changed bytes"),
+        pytest.raises(BenchError, match="AMST corrupted"),
     ):
         run_transfer(ends, other, timeout=DEADLINE)
 
@@ -96,7 +96,7 @@ def test_a_worker_that_fails_is_told_with_its_last_words(source: Path, no_leaks:
         worker.call("dance")
     with open_link(LinkSetup(), source, source.with_name("target")) as ends:
         ends.receiver.call("expect")
-        with pytest.raises(BenchError, match=r"receiver did not answer within 0\.1 s"):
+        with pytest.raises(BenchError, match=r"receiver did not respond within 0\.1 s"):
             ends.receiver.call("finish", 0.1, within=DEADLINE)
 
 
@@ -112,7 +112,7 @@ def test_sizes_and_numbers_are_read() -> None:
             parse_size(words)
     assert parse_counts("1,4,16", "--streams") == (1, 4, 16)
     for words in ("", "1,,2", "0,1", "many"):
-        with pytest.raises(BenchError, match="--streams must be positive numbers"):
+        with pytest.raises(BenchError, match="--streams must be comma-separated positive numbers"):
             parse_counts(words, "--streams")
 
 
@@ -138,8 +138,8 @@ def test_amst_prints_one_json_object_with_its_figures(
     assert set(result["cpu_s_per_gib"]) == {"iperf3", "raw", "aead", "pipe"}
     assert min(result["v1_gbps"], result["copy_s_per_gib"]) > 0
     text = loopback.as_text(result)
-    assert "AMST sealed" in text
-    assert f"in the clear {result['ratio_raw']:.3f}" in text
+    assert "AMST encrypted" in text
+    assert f"plaintext {result['ratio_raw']:.3f}" in text
     loopback.plot(result, tmp_path / "amst.svg")
 
 
@@ -157,7 +157,7 @@ def test_amst_files_prints_one_json_object_with_its_figures(
     assert result["ratio_cp"] > 0
     text = files.as_text(result)
     assert "GridFTP -p 16" in text
-    assert f"best of GridFTP: {result['ratio_gridftp']:.3f}" in text
+    assert f"best GridFTP: {result['ratio_gridftp']:.3f}" in text
     files.plot(result, tmp_path / "files.svg")
 
 
@@ -168,7 +168,7 @@ def test_amst_files_prints_one_json_object_with_its_figures(
         (["--rounds", "0"], "--rounds must be at least 1"),
         (["--threads", "17"], "--threads must be 1 to 16"),
         (["--size", "big"], "'big' is not a size"),
-        (["--streams", "0"], "--streams must be positive numbers"),
+        (["--streams", "0"], "--streams must be comma-separated positive numbers"),
     ],
 )
 def test_a_bench_that_cannot_measure_says_why(
@@ -182,5 +182,5 @@ def test_an_algorithm_that_cannot_be_used_is_told(
     tmp_path: Path, source: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     run_ = loopback._Measurement(tmp_path, MIB, 65536, 1)
-    with pytest.raises(BenchError, match="nonesuch cannot be used here"):
+    with pytest.raises(BenchError, match="nonesuch is not available"):
         run_._run_amst(Series(0), ("raw", 1), LinkSetup(congestion="nonesuch"))

@@ -87,12 +87,12 @@ def test_text_and_drawing_show_every_cell(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        (["--seconds", "3"], "--seconds must be an even number"),
-        (["--seconds", "0"], "--seconds must be an even number"),
+        (["--seconds", "3"], "--seconds must be even"),
+        (["--seconds", "0"], "--seconds must be even"),
         (["--rate", "0"], "--rate must be 1 to 10000"),
-        (["--delays", "1,x"], "--delays must be numbers"),
-        (["--losses", "1"], "--losses are shares"),
-        (["--flows", "-1"], "--flows must be numbers"),
+        (["--delays", "1,x"], "--delays must be comma-separated numbers"),
+        (["--losses", "1"], "--losses must be"),
+        (["--flows", "-1"], "--flows must be comma-separated numbers"),
     ],
 )
 def test_a_grid_that_makes_no_sense_is_refused(

@@ -27,4 +27,4 @@ def test_refusals_are_not_counted_as_answers(
 ) -> None:
     monkeypatch.setitem(calls.PATHS, "grpc", "/novacron.v1.NovaCron/Nothing")
     assert entry.main([*BRIEF, "grpc"]) == 1
-    assert "not every call was answered" in capsys.readouterr().err
+    assert "API calls failed" in capsys.readouterr().err

@@ -78,7 +78,7 @@ def test_the_environment_names_what_a_figure_depends_on() -> None:
 
 
 def test_a_worker_that_fails_is_reported_with_what_it_said() -> None:
-    with pytest.raises(BenchError, match=r"bench\.engine failed:\n(.|\n)*KeyError"):
+    with pytest.raises(BenchError, match=r"bench\.boot\.engine failed:\n(.|\n)*KeyError"):
         run_worker("bench.boot.engine", {}, timeout=120)
 
 

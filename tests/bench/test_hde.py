@@ -87,7 +87,7 @@ def test_short_transfers_are_measured_more_often() -> None:
 
 def test_links_are_named_shortly() -> None:
     assert parse_kinds("10m, LOOPBACK") == (KINDS[0], KINDS[3])
-    with pytest.raises(BenchError, match="'2g' is none of the links"):
+    with pytest.raises(BenchError, match="unknown link '2g'"):
         parse_kinds("1g,2g")
 
 
@@ -124,7 +124,7 @@ def test_changed_bytes_and_a_missing_file_are_found(
     target = tmp_path / "target"
     with start_pair(OpenLink(LOOPBACK)) as ends:
         monkeypatch.setattr(zstd_adapt, "files_equal", lambda one, other: False)
-        with pytest.raises(BenchError, match="zstd changed bytes of dirty-8"):
+        with pytest.raises(BenchError, match="zstd corrupted dirty-8"):
             zstd_adapt.transfer(data, ends.place, target, "", DEADLINE)
         gone = Dataset("gone", MIB, tmp_path / "gone")
         with pytest.raises(BenchError, match="No such file"):
@@ -200,10 +200,10 @@ def test_hde_prints_one_json_object_with_its_figures(
     ("arguments", "message"),
     [
         (["--rounds", "0"], "--rounds must be at least 1"),
-        (["--data", "videos"], "'videos' is none of the data sets"),
-        (["--links", "2g"], "'2g' is none of the links"),
+        (["--data", "videos"], "unknown data set 'videos'"),
+        (["--links", "2g"], "unknown link '2g'"),
         (["--size", "big"], "'big' is not a size"),
-        (["--data", "random", "--links", "loopback", "--size", "1M"], "nothing could be measured"),
+        (["--data", "random", "--links", "loopback", "--size", "1M"], "all measurements failed"),
     ],
 )
 def test_a_bench_that_cannot_measure_says_why(

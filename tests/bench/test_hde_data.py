@@ -141,16 +141,16 @@ def test_a_guest_that_cannot_be_booted_is_told_with_what_is_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kernel = tmp_path / "kernel"
-    with pytest.raises(BenchError, match="cannot be read"):
+    with pytest.raises(BenchError, match="cannot read kernel"):
         guest_memory.find_kernel(kernel)
     kernel.write_bytes(b"no kernel")
     assert guest_memory.find_kernel(kernel) == kernel
     monkeypatch.setattr(guest_memory, "KERNEL_DIRS", (tmp_path / "none",))
-    with pytest.raises(BenchError, match=r"make lab, or --kernel FILE"):
+    with pytest.raises(BenchError, match=r"make lab or pass --kernel FILE"):
         guest_memory.find_kernel()
     if shutil.which("qemu-system-x86_64") and shutil.which("busybox"):
         maker = DatasetGenerator(tmp_path, kernel=kernel)
-        with pytest.raises(BenchError, match="did not come up"):
+        with pytest.raises(BenchError, match="did not boot"):
             maker.generate("guest-memory", SIZE)
         assert not list(tmp_path.glob("guest-memory-*"))
 
@@ -172,8 +172,8 @@ def test_a_file_system_for_the_guest_is_an_archive_that_cpio_reads(tmp_path: Pat
 
 def test_what_cannot_be_made_is_refused(tmp_path: Path) -> None:
     maker = DatasetGenerator(tmp_path)
-    with pytest.raises(BenchError, match="there is no data set 'videos'"):
+    with pytest.raises(BenchError, match="unknown data set 'videos'"):
         maker.generate("videos", SIZE)
     for size in (MIB, SIZE + 1):
-        with pytest.raises(BenchError, match="whole MiB, at least 4"):
+        with pytest.raises(BenchError, match="MiB, at least 4"):
             maker.generate("random", size)

@@ -35,4 +35,4 @@ def test_a_cell_in_which_nobody_comes_to_an_end_is_shown_as_such():
     cell = summarize({name: [{"seconds": math.inf}] for name in ("ours", "xbzrle")})
     assert json.loads(json.dumps(cell, allow_nan=False))["ratio_seconds"] is None
     cell |= {"link_gbps": 0.1, "guest": "512 words", "limit_seconds": 73}
-    assert as_text({"cells": [cell]}).count("no end within 73 s") == 2
+    assert as_text({"cells": [cell]}).count("did not converge within 73 s") == 2

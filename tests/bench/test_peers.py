@@ -47,7 +47,7 @@ def test_iperf3_reports_throughput_and_the_cpu_of_both_ends(streams: int) -> Non
 def test_iperf3_runs_for_a_time_with_a_congestion_control_it_is_given() -> None:
     result = iperf3.measure(1, seconds=1, congestion="reno", timeout=DEADLINE)
     assert result.congestion == "reno"
-    with pytest.raises(BenchError, match="give one of them"):
+    with pytest.raises(BenchError, match="exactly one of"):
         iperf3.measure(1)
     with pytest.raises(BenchError, match="at most 128 streams"):
         iperf3.measure(129, seconds=1)
@@ -82,13 +82,13 @@ def test_a_file_is_moved(peer: Callable[..., CopyResult], source: Path) -> None:
 
 def test_changed_and_missing_bytes_are_found(source: Path) -> None:
     target = source.with_name("copy")
-    with pytest.raises(BenchError, match="left nothing to compare"):
+    with pytest.raises(BenchError, match="cannot verify the copy"):
         verify_copy(source, target, "cp")
     data = bytearray(source.read_bytes())
     data[-1] ^= 1
     target.write_bytes(data)
     os.utime(target, ns=(source.stat().st_mtime_ns,) * 2)
-    with pytest.raises(BenchError, match="cp changed bytes"):
+    with pytest.raises(BenchError, match="cp corrupted"):
         verify_copy(source, target, "cp")
 
 
@@ -116,7 +116,7 @@ def test_a_measured_process_counts_its_children_and_has_a_deadline(no_leaks: Non
     assert 0 < finished.cpu_seconds <= 2 * finished.seconds
     with (
         MeasuredProcess(["sh", "-c", "echo working; sleep 1000"]) as slow,
-        pytest.raises(BenchError, match=r"took more than 0\.05 s:\nworking"),
+        pytest.raises(BenchError, match=r"timed out after 0\.05 s:\nworking"),
     ):
         slow.wait_output("working", DEADLINE)
         slow.wait(0.05)
@@ -137,11 +137,11 @@ def test_a_failing_process_is_told_with_its_last_words() -> None:
         pytest.raises(BenchError, match=r"failed \(3\):\nno such luck"),
     ):
         process.wait(DEADLINE)
-    with pytest.raises(BenchError, match="cannot be started"):
+    with pytest.raises(BenchError, match="cannot start /no/such/program"):
         MeasuredProcess(["/no/such/program"])
     with (
         MeasuredProcess(["true"]) as silent,
-        pytest.raises(BenchError, match="did not say 'hello'"),
+        pytest.raises(BenchError, match="did not print 'hello'"),
     ):
         silent.wait_output("hello", DEADLINE)
 

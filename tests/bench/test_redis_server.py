@@ -48,7 +48,7 @@ def test_after_a_restart_it_has_its_port_and_only_what_was_durable() -> None:
             assert server.command("GET", "a") == left
             server.stop()
             server.stop()
-            with pytest.raises(BenchError, match="does not run"):
+            with pytest.raises(BenchError, match="not running"):
                 server.pause()
             server.start()
             assert server.command("GET", "a") == left

@@ -32,7 +32,7 @@ class Fault(NamedTuple):
     mend: Action
     serves: bool = False
     """Whether the server still does its work, only worse."""
-    valid_until: bool = False
+    transient: bool = False
     """Whether it is over at once by itself: connections are lost, and new ones work."""
     refuses: bool = False
     """Whether the server is there and says no, which time alone does not change."""
@@ -40,7 +40,7 @@ class Fault(NamedTuple):
     @property
     def lasts(self) -> bool:
         """Whether a node is without the server until it is mended."""
-        return not (self.serves or self.valid_until)
+        return not (self.serves or self.transient)
 
 
 def _path_faults(way: Callable[[Backends], Proxy], slow: float) -> tuple[Fault, ...]:
@@ -69,7 +69,7 @@ def _path_faults(way: Callable[[Backends], Proxy], slow: float) -> tuple[Fault, 
             serves=True,
         ),
         Fault("refusing", "nobody listens", refuse, switch("pass")),
-        Fault("cut", "every connection is reset once", cut, lambda _: None, valid_until=True),
+        Fault("cut", "every connection is reset once", cut, lambda _: None, transient=True),
         Fault(
             "silent",
             "old and new connections drop all data",

@@ -63,6 +63,6 @@ def test_a_full_disk_below_postgresql_loses_nothing_and_is_over_when_there_is_ro
             assert set(found["/livez"]) == {200}
             assert set(found["/api/v1/status"]) == {200}
             assert set(found[WRITE]) <= WHOLE | UNABLE | {507}, found[WRITE]
-            assert load.on_acked
+            assert load.acknowledged
             kept = set(server.psql("SELECT id FROM api_token").split())
-            assert set(load.on_acked) <= kept
+            assert set(load.acknowledged) <= kept

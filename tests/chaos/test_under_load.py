@@ -128,9 +128,9 @@ def test_postgresql_fails_under_load_and_nothing_acknowledged_is_lost(
 ) -> None:
     before = descriptors(loaded.node.pid)
     load = break_and_mend(backends, loaded, fault, writes_served=False)
-    assert load.on_acked
+    assert load.acknowledged
     kept = set(backends.postgresql.psql("SELECT id FROM api_token").split())
-    assert set(load.on_acked) <= kept
+    assert set(load.acknowledged) <= kept
     assert waits.found == set(), "the event loop waited"
     assert descriptors(loaded.node.pid) <= before + 16
 

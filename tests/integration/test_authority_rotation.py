@@ -119,7 +119,7 @@ def test_three_nodes_go_over_to_another_authority_while_they_work(
         assert (finished["stage"], finished["revoked_tokens"]) == ("none", 1)
         for machine in (one, two, three):
             assert machine.process is not None
-            machine.process.wait_log("another list of trusted authorities is in use", count=3)
+            machine.process.wait_log("activated a new CA bundle", count=3)
             assert refusals(machine) == {}
         assert sessions(two) == {one.id, three.id}
         assert two.id in sessions(three)
@@ -131,7 +131,7 @@ def test_three_nodes_go_over_to_another_authority_while_they_work(
         # What was issued before is worth nothing, neither to whoever kept it nor to join by.
         assert not any(is_let_in(machine, kept) for machine in (one, two, three))
         said = four.run("join", one.rest, "--token", unused, fails=1)
-        assert "was replaced since the token was made" in said
+        assert "CA key was replaced" in said
         assert four.join(one)["authority"] == new
         four.start(two)
         wait_until(lambda: two.id in sessions(four), every=0.05)

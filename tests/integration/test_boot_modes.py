@@ -107,7 +107,7 @@ def test_check_finds_a_data_directory_that_cannot_be_one(tmp_path: Path) -> None
     done = look_here("--check", "--json", "--data-dir", str(tmp_path / "file" / "data"))
     [problem] = json.loads(done.stdout)["problems"]
     assert (done.returncode, problem["key"]) == (1, "system.data_dir")
-    assert f"{tmp_path}/file is there and is not a directory" in problem["message"]
+    assert f"{tmp_path}/file exists and is not a directory" in problem["message"]
 
 
 def test_check_lists_every_problem_and_is_exit_78(tmp_path: Path) -> None:
@@ -172,7 +172,7 @@ def test_analyze_without_any_boot_says_so(tmp_path: Path) -> None:
     done = look_here("--analyze", "blame", "--data-dir", str(tmp_path / "data"))
 
     assert done.returncode == 1
-    assert "boot once" in done.stderr.lower()
+    assert "boot the node first" in done.stderr.lower()
     assert not (tmp_path / "data").exists()
 
 
@@ -233,4 +233,4 @@ def test_a_damaged_known_good_configuration_is_not_believed(data: Path, damage: 
     node = boot_once(data, "--last-known-good")
 
     assert node.process.returncode == 78
-    assert "the file is damaged" in node.text()
+    assert "the file is corrupt" in node.text()

@@ -283,9 +283,9 @@ def test_a_node_boots_on_damaged_state_files_and_says_where_they_lie(data: Path)
         assert str(box) in warning
     done = command("--analyze", "blame", "--boot", "-2", "--data-dir", str(data))
     assert done.returncode == 1
-    assert "set aside" in done.stderr
+    assert str(data / "quarantine") in done.stderr
     assert boot_once(data).events("node_ready")[0]["warnings"] == [
-        text for text in ready["warnings"] if "damaged" not in text
+        text for text in ready["warnings"] if "corrupt" not in text
     ]
 
 

@@ -57,9 +57,9 @@ def test_a_database_goes_from_sqlite_to_postgresql_and_back_between_boots(
         node.wait_ready()
         assert one.command("backup", str(backup))["rows"] >= 1
         assert one.command("verify")["ok"]
-        assert "while a node runs" in one.command("restore", str(backup), "--yes", exits=1)
+        assert "a node is using it" in one.command("restore", str(backup), "--yes", exits=1)
         copy = ("copy", "--from", "sqlite:", "--to", "postgresql")
-        assert "while a node runs" in one.command(*copy, exits=1)
+        assert "a node is using it" in one.command(*copy, exits=1)
         assert one.command("verify", str(backup))["ok"]
         assert node.stop() == 0, node.text()
     assert one.command("restore", str(backup), "--yes")["kept"]

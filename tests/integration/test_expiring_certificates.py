@@ -99,31 +99,31 @@ def test_a_late_renewal_is_made_up_for_and_what_has_expired_joins_again(
     certify(authority, late, DUE)
     before = serial(late)
     running = late.start(authority)
-    running.wait_log("the node's certificate is not renewed yet")
+    running.wait_log("certificate renewal failed")
     ends = start_before_its_end(authority, expired, late)
     assert expired.process is not None
-    expired.process.wait_log("the node's certificate is not renewed yet")
+    expired.process.wait_log("certificate renewal failed")
     while time.time() <= ends:
         time.sleep(0.05)
     # What was open stays open, on both sides, though the certificate has ended.
     assert late.peers() == {expired.id: "open"}
     # Its own interface is not believed any more, and the command says where to look instead.
     said = expired.run("certificate", "renew", fails=1)
-    assert "certificate has expired" in said
+    assert "certificate expired" in said
     assert "`novacron certificate show`" in said
 
     authority.start(late)
     assert authority.process is not None
     # The one is renewed the moment it meets the authority's node again.
-    running.wait_log("A new certificate is in use")
+    running.wait_log("installed a new certificate")
     assert serial(late) != before
     # The other is let in nowhere new, and loses nothing of what it has.
-    expired.process.wait_log("does not accept this node's certificate")
-    authority.process.wait_log("the peer's certificate is not accepted: certificate has expired")
+    expired.process.wait_log("rejected this node's certificate")
+    authority.process.wait_log("cannot verify the peer's certificate: certificate has expired")
     wait_until(lambda: late.peers() == {authority.id: "open", expired.id: "open"}, every=0.2)
     # Nobody whose certificate was valid has been refused, nor lost a session for it.
-    assert "does not accept" not in running.text()
-    ended = [record for record in running.log() if record["message"] == "session ended"]
+    assert "rejected this node's certificate" not in running.text()
+    ended = [record for record in running.log() if record["message"] == "peer session closed"]
     assert expired.id not in {record["peer"] for record in ended}
 
     expired.kill()

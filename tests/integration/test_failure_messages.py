@@ -163,8 +163,8 @@ def test_a_fault_of_our_own_is_called_one_and_its_place_is_logged(
     failure = outcome.report["failure"]
     assert failure["component"] == "network"
     assert failure["what"] == "'peers'"
-    assert failure["why"] == "an unexpected KeyError, which is a fault of NovaCron's own"
-    assert "report it with the boot report and the log" in failure["remedy"]
+    assert failure["why"] == "unexpected KeyError; this is a bug in NovaCron"
+    assert "report the bug with the boot report and the log" in failure["remedy"]
     assert "in _broken" in outcome.output
     assert "in _broken" in (tmp_path / "data/log/novacron.log").read_text()
 
@@ -175,7 +175,7 @@ def test_a_flag_that_is_not_understood_is_wrong_usage(
     outcome, _ = play(lambda scene: None, tmp_path, lived, "--set", "api.port")
 
     assert outcome.exit_code == 2
-    assert "argument --set: KEY=VALUE is expected, for example api.port=0" in outcome.output
+    assert "argument --set: expected KEY=VALUE, for example api.port=0" in outcome.output
 
 
 def test_a_report_that_cannot_be_written_fails_nothing(
@@ -188,4 +188,4 @@ def test_a_report_that_cannot_be_written_fails_nothing(
         outcome = scene.run(report=nowhere)
 
     assert outcome.exit_code == 0
-    assert f"the report was not written to {nowhere}: No such file or directory" in outcome.output
+    assert f"cannot write the report to {nowhere}: No such file or directory" in outcome.output

@@ -66,8 +66,8 @@ def test_two_machines_join_and_one_is_taken_out_again(machines: list[Machine]) -
     # The second heard of it from the first, and ends the session that it has.
     wait_until(lambda: two.peers() == {one.id: "open"}, every=0.2)
     assert two.process is not None
-    two.process.wait_log("is not served any more")
-    two.process.wait_log("a new list of revoked certificates is in use")
+    two.process.wait_log("disconnected untrusted node")
+    two.process.wait_log("activated a new CRL")
     actions = [
         record["action"] for record in one.json("audit", "show", "--last", "1000")["records"]
     ]
@@ -92,7 +92,7 @@ def test_a_node_configures_itself_from_the_token_of_cluster_add(
 
     token.write_text(one.run("cluster", "add", "third"))
     assert "novacron stop" in two.run(*join, fails=1)
-    assert "joined one already" in two.run("cluster", "init", "--address", "127.0.0.1", fails=1)
+    assert "already joined" in two.run("cluster", "init", "--address", "127.0.0.1", fails=1)
     assert two.json("config", "explain", "system.name")["value"] == "second"
 
 
@@ -105,36 +105,36 @@ def test_what_is_in_the_way_is_said_in_words(machines: list[Machine], tmp_path: 
     foreign = other.token()
     # Another cluster's token; a token of nobody; one that was used; one that is revoked.
     said = two.run("join", one.rest, "--token", foreign, fails=1)
-    assert "not the authority the token was made by" in said
+    assert "CA fingerprint mismatch" in said
     said = two.run("join", one.rest, "--token", token[:-8], fails=1)
-    assert "not copied whole" in said
+    assert "truncated" in said
     said = two.run("join", one.rest, "--token", token)
-    start = said.splitlines()[-1].removeprefix("Start it with: novacron boot ")
+    start = said.splitlines()[-1].removeprefix("Start the node with: novacron boot ")
     assert sorted(shlex.split(start)) == sorted(two.command()[3:]), "the options of the join"
     said = three.run("join", one.rest, "--token", token, fails=1)
-    assert f"used already, by node {two.id}" in said
+    assert f"already used by node {two.id}" in said
     again = two.json("join", one.rest, "--token", one.token("--node-id", two.id))
     assert again["node_id"] == two.id
     said = three.run("join", one.rest, "--token", one.token("--node-id", two.id), fails=1)
-    assert f"it is for node {two.id}" in said
+    assert f"token is for node {two.id}" in said
     said = three.run("join", one.peer, "--token", one.token(), fails=1)
-    assert "its peer listener" in said
+    assert "network.port" in said
     said = one.run("join", one.rest, "--token", one.token(), fails=1)
     assert "is in use" in said
     said = two.run("certificate", "renew", fails=1)
-    assert "it does not run" in said
+    assert "not running" in said
     said = two.run("token", "create", "--role", "node", fails=1)
     assert "on a voter" in said
     said = two.run("certificate", "revoke", one.id, fails=1)
     assert "on a voter" in said
     said = two.run("pki", "init", fails=1)
-    assert "joined the authority of another node" in said
+    assert "joined another node's CA" in said
     # A node that has joined leaves for another cluster only with --force, and keeps what it had.
     other.settings["api.tls"] = "on"
     other.start()
     try:
         said = two.run("join", other.rest, "--token", foreign, fails=1)
-        assert "has joined already" in said
+        assert "already joined" in said
         assert two.json("join", other.rest, "--token", foreign, "--force")["node_id"] == two.id
         aside = {path.name.partition(".2")[0] for path in (two.data / "quarantine").iterdir()}
         assert {"ca.pem", "node.pem", "joined.json"} <= aside
@@ -159,7 +159,7 @@ def test_of_two_machines_that_use_a_token_at_once_one_joins(machines: list[Machi
     said = [process.communicate(timeout=DEADLINE) for process in running]
     assert sorted(process.returncode for process in running) == [0, 1]
     (refused,) = (err for _, err in said if err)
-    assert "used already" in refused
+    assert "already used" in refused
     assert len(one.json("certificate", "list")["certificates"]) == 1
 
 

@@ -110,7 +110,7 @@ class Checker:
         assert node.process.returncode == 0, f"{what}\n{node.text()}{node.output()}"
         report = json.loads(report_file.read_bytes())
         assert report["degraded"] == [], what
-        assert not any("damaged" in text for text in report["warnings"]), (what, report["warnings"])
+        assert not any("corrupt" in text for text in report["warnings"]), (what, report["warnings"])
         recovered = report["recovered"] or {"undone": [], "failures": []}
         assert recovered["failures"] == [], what
         assert len(recovered["undone"]) <= 1, (what, recovered)

@@ -70,7 +70,7 @@ def test_a_node_is_watched_over_a_crash_and_has_a_bundle_before_and_after(
         assert any(not look["cordoned"] for look in looks)
 
     assert {"node/components.json", "node/vms.json", "node/tasks.json"} <= set(running["files"])
-    assert list(down["missing"]) == ["the node's answers"]
+    assert list(down["missing"]) == ["the node's API responses"]
     for made in (running, down):
         files = unpacked(made["file"])
         assert {"log/novacron.log", "configuration.json", "versions.json"} <= set(files)

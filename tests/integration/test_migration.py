@@ -54,7 +54,7 @@ def test_user_data_of_any_size_that_a_machine_may_have_move_along(
     one.run("vm", "create", "web", "--disk", "1M", "--no-start", *machine)
     seed = _seed(one)
     assert len(seed) > 2 * 174_600
-    assert "there is no node node-c" in one.run("vm", "migrate", "web", "--to", "node-c", fails=1)
+    assert "node node-c not found" in one.run("vm", "migrate", "web", "--to", "node-c", fails=1)
     one.run("vm", "migrate", "web", "--to", "node-b")
     assert _seed(two) == seed
 
@@ -90,7 +90,7 @@ def test_a_running_machine_goes_to_another_node_and_back_and_a_node_is_drained(
     archive = tmp_path / "idle.tar"
     two.run("vm", "export", "idle@node-a", str(archive))
     assert archive.stat().st_size
-    assert "there is no virtual machine nosuch" in two.run("vm", "start", "nosuch", fails=1)
+    assert "VM nosuch not found" in two.run("vm", "start", "nosuch", fails=1)
 
     # From here on it has a replica, on whichever node it is not.
     one.run("vm", "edit", "web", "--replicate", "5m", "--on-host-shutdown", "migrate")
@@ -100,21 +100,21 @@ def test_a_running_machine_goes_to_another_node_and_back_and_a_node_is_drained(
     assert "node-a" in one.run("replica", "list", "--node", "node-b")
 
     plan = one.run("vm", "migrate", "web", "--to", "node-b", "--dry-run")
-    assert re.match(r"web can go to node-b while it runs, in (about|up to|\d.* to) \d", plan)
+    assert re.match(r"web can migrate live to node-b, in (about|up to|\d.* to) \d", plan)
     assert names(one)["web"] == "running"
     console, started_at = one.ask("vms/web/log")["text"], one.ask("vms/web")["started_at"]
     said = one.run("vm", "migrate", "web", "--to", "node-b")
     assert "guest ready" in console
     assert two.ask("vms/web/log")["text"].startswith(console)
     assert two.ask("vms/web")["started_at"] == pytest.approx(started_at, abs=0.5)
-    assert said.startswith("web is on node-b, after ")
-    assert "it stood still for " in said
+    assert said.startswith("migrated web to node-b in ")
+    assert "; downtime " in said
     assert (names(one), names(two)) == ({"idle": "stopped"}, {"web": "running"})
     assert in_guest(two, "cat /tmp/file /mnt/file; memory check").startswith("kept\nkept\ngood")
 
     assert "node-b" in one.run("node", "drain", "--dry-run")
     drained = two.run("node", "drain", "--reason", "new memory")
-    assert drained == "this node is drained: moved web\n"
+    assert drained == "this node is drained: migrated web\n"
     assert names(one) == {"idle": "stopped", "web": "running"}
     assert "new memory" in one.run("vm", "migrate", "web", "--to", "node-b", fails=1)
     two.run("node", "undrain")

@@ -93,10 +93,10 @@ def test_a_second_attempt_loses_nothing(hosts: tuple[Veth, LabNode, LabNode]) ->
     wait_until(lambda: answers(one), every=0.2)
     shell(one, "mke2fs /dev/vda && mkdir -p /mnt && mount /dev/vda /mnt")
     shell(one, f"memory fill 16; memory dirty 2000; ({WRITER}) >/dev/null 2>&1 &")
-    moving = task(one, "vms/web/migrate", {"to": two.peer}, until="sending its memory")
+    moving = task(one, "vms/web/migrate", {"to": two.peer}, until="sending memory")
     cable.down()
     failed = follow(one, moving)
-    assert "there was no response" in failed["error"]["why"], failed
+    assert "no response" in failed["error"]["why"], failed
     assert shell(one, "memory check").startswith("good")
 
     cable.up()

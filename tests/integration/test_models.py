@@ -18,7 +18,7 @@ def test_a_model_is_trained_promoted_damaged_and_rolled_back(stopped: Pair, tmp_
     assert node.run("ml").count("active") == 2
     assert "CC BY 4.0" in node.run("ml", "show", "Lifetimes")
     assert "has no version 7" in node.run("ml", "promote", "lifetimes", "7", fails=1)
-    assert "and there are 0" in node.run("ml", "train", "bandwidth", fails=1)
+    assert "found 0" in node.run("ml", "train", "bandwidth", fails=1)
 
     chance, trace = random.Random(1), tmp_path / "link.txt"
     trace.write_text("".join(f"{second} {chance.uniform(5, 9):.3f}\n" for second in range(220)))
@@ -35,7 +35,7 @@ def test_a_model_is_trained_promoted_damaged_and_rolled_back(stopped: Pair, tmp_
     node.kill()
     (node.data / "models" / "bandwidth" / "2.npz").write_bytes(b"")
     node.start()
-    assert "damaged" in node.run("ml", "show", "bandwidth", "2")
+    assert "corrupt" in node.run("ml", "show", "bandwidth", "2")
     assert node.json("ml", "show", "bandwidth")["version"] == "1"
     assert node.json("status")["state"] == "ready"
     assert "cannot use version 2" in node.run("status")

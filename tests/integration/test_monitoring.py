@@ -68,7 +68,7 @@ def test_traces_cross_nodes_the_dashboard_has_data_and_a_crash_is_told(
         wait_for_data(prometheus, 'ALERTS{alertname="NovaCronVmCrashed",vm="web"}')
         listed = responses.AlertList.model_validate(two.json("alerts")).alerts
         assert ("NovaCronVmDown", "pending") in {(alert.name, alert.state) for alert in listed}
-        assert "See docs/runbook/alerts.md#a-machine-does-not-run" in two.run("alerts")
+        assert "See docs/runbook/alerts.md#a-vm-is-not-running" in two.run("alerts")
         two.run("vm", "delete", "web")
         wait_until(lambda: "[RESOLVED] NovaCronVmCrashed" in str(inbox.messages))
         wait_until(lambda: "NovaCronVmCrashed" not in alertmanager.get("/api/v2/alerts").text)
@@ -102,7 +102,7 @@ def follow_a_move(inbox: Inbox, node: LocalNode) -> None:
     guest = ("--kernel", str(kernel), "--initrd", str(initrd), "--append", APPEND)
     node.run("vm", "create", "web", "--memory", "192M", "--disk", "1M", *guest)
     node.run("vm", "migrate", "web", "--to", "node-b")
-    above = lineage(inbox, "node-b", "making its disks")
+    above = lineage(inbox, "node-b", "creating disks")
     assert above[-2:] == ["node-a task vm.migrate", "node-a POST /api/v1/vms/{vm}/migrate"]
     _, move = span(inbox, "node-a", name="task vm.migrate")
     assert attributes(move)["novacron.downtime_seconds"] > 0

@@ -55,7 +55,7 @@ def test_a_forced_mode_is_the_mode_and_says_what_there_would_be(stopped: Pair) -
     with_seed(one, two)
     answer = one.ask("mode")
     assert (answer["mode"], answer["measured"], answer["forced"]) == ("internet", False, True)
-    assert answer["why"].startswith("dwcp.mode says so; without it: hybrid, unmeasured")
+    assert answer["why"].startswith("forced by dwcp.mode; otherwise hybrid, unmeasured")
     assert one.ask("dwcp")["mode"]["got"] == "internet"
     assert one.run("mode").startswith("internet (forced, unmeasured) for ")
     assert not two.ask("mode")["forced"]

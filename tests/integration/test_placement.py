@@ -33,18 +33,22 @@ def test_machines_go_to_the_best_node_and_are_spread(hosts: Pair, tmp_path: Path
     machine = ("--image", "debian-12", "--memory", "64M")
 
     planned = two.run("vm", "create", "web", *machine, "--dry-run")
-    assert "web runs best on node-a: node-b would have to fetch more" in planned
-    assert "web runs on node-a; " in two.run("vm", "create", "web", *machine)
+    assert "the best node for web is node-a: node-b would have to fetch more" in planned
+    assert "web is running on node-a; " in two.run("vm", "create", "web", *machine)
     # The other node fetches the image.
-    assert "db runs on node-b; " in one.run("vm", "create", "db", *machine, "--away-from", "web")
-    assert "cache runs on node-b; " in one.run("vm", "create", "cache", *machine, "--near", "db")
+    assert "db is running on node-b; " in one.run(
+        "vm", "create", "db", *machine, "--away-from", "web"
+    )
+    assert "cache is running on node-b; " in one.run(
+        "vm", "create", "cache", *machine, "--near", "db"
+    )
     assert [image["name"] for image in two.json("image", "list")["images"]] == ["debian-12"]
-    assert "web is there, and db keeps away from it" in one.run("vm", "place", "db", "--dry-run")
+    assert "db has an anti-affinity rule against web" in one.run("vm", "place", "db", "--dry-run")
     refused = two.run("vm", "create", "web", *machine, fails=1)
-    assert "there is a virtual machine web already" in refused
+    assert "VM web already exists" in refused
 
     two.run("vm", "create", "mail", *machine, "--on", "node-b")
     moves = one.json("rebalance", "--even", "--dry-run")["moves"]
     assert [(move["from_node"], move["to_node"]) for move in moves] == [("node-b", "node-a")]
-    assert one.run("rebalance", "--even") == f"{moves[0]['vm']} is on node-a\n"
-    assert "there was nothing to move" in two.run("rebalance")
+    assert one.run("rebalance", "--even") == f"{moves[0]['vm']} migrated to node-a\n"
+    assert "nothing to migrate" in two.run("rebalance")

@@ -97,8 +97,8 @@ def test_a_move_says_what_was_promised_and_what_came(hosts: tuple[Veth, LabNode,
         wait_until(lambda: len(link(one)["history"]) >= 15, every=1)
         plan = json.loads(typed(one, *migrate, "--dry-run", "--json"))["plans"][0]
         said = typed(one, *migrate, "--by", f"{2 * plan['seconds_high']:.0f}s")
-    assert "  promised in" in said
-    assert "its deadline" in said
+    assert "  guaranteed in" in said
+    assert "the deadline" in said
     assert moves.shell(two, "memory check").startswith("good")
 
 

@@ -30,16 +30,16 @@ def test_the_second_node_gets_a_copy_and_says_what_the_loss_of_the_first_means(
             lambda: voters() == {"first": ("voter", "serves"), "second": ("copy", "serves")},
             every=0.2,
         )
-        assert "second has a copy of the state" in first.run("cluster", "status")
-        assert "the voter on first runs" in second.run("cluster", "recover", fails=1)
+        assert "second has a replica of the cluster state" in first.run("cluster", "status")
+        assert "the voter on first is still running" in second.run("cluster", "recover", fails=1)
         first.kill()
         wait_until(lambda: voters()["first"][1] == "does not answer", every=0.2)
         wait_until(lambda: second.ask("cluster")["mode"] == "gossip", every=0.5)
-        assert second.run("cluster", "status").startswith("gossip: no leader has answered for 5 s")
-        assert "Have one of first back" in second.run("cluster", "status")
+        assert second.run("cluster", "status").startswith("gossip: no leader has responded for 5 s")
+        assert "Bring back one of first" in second.run("cluster", "status")
         assert "--others-stay-off" in second.run("cluster", "recover", fails=1)
         said = second.run("cluster", "recover", "--others-stay-off")
-        assert said.startswith("embedded: the state lies in a file of one node")
+        assert said.startswith("embedded: the cluster state is in a file on one node")
     finally:
         for machine in (first, second):
             machine.kill()

@@ -77,7 +77,7 @@ def test_a_second_version_moves_only_what_changed_and_says_so(looking: Pair, ima
         file.write(os.urandom(1000))
     out = one.run("send", str(image), f"{two.peer}:", "--overwrite")
     assert digest(two.transfers / "disk.img") == digest(image)
-    assert re.search(r"; 4[78]\.\d MiB were there already, \d+(\.\d)? KiB moved, ", out), out
+    assert re.search(r"; 4[78]\.\d MiB already present, \d+(\.\d)? KiB moved, ", out), out
     for node in looking:
         view = node.json("transfers")["transfers"][0]
         assert 1000 <= view["bytes_moved"] <= BESIDE

@@ -60,7 +60,7 @@ def test_a_node_that_is_killed_in_mid_transfer_goes_on_after_its_restart(
         command.communicate()
     assert command.returncode == 0, err
     if victim == 0:
-        assert "the node is back" in err
+        assert "reconnected" in err
     assert out.startswith("sent 1 file, 32.0 MiB")
     assert digest(two.transfers / "disk.img") == digest(image)
     assert left_over(two.data) == []
@@ -105,7 +105,7 @@ def test_a_cancelled_transfer_leaves_nothing_at_either_end(patient: Pair, image:
     for node in patient:
         node.wait_transfer(lambda view: view["state"] == "cancelled")
     assert one.process is not None
-    one.process.wait_log("a transfer was cancelled")
+    one.process.wait_log("transfer cancelled")
     assert list(two.transfers.iterdir()) == []
     assert list((two.data / "dwcp" / "incoming").glob("*/*.journal")) == []
     # Nor does a restart take it up again.

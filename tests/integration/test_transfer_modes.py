@@ -53,7 +53,7 @@ def test_a_node_without_its_extension_moves_files_both_ways_and_says_what_is_wro
     assert dwcp["state"] == "degraded"
     assert two.process is not None
     said = two.process.text() + two.process.output()
-    assert "protocol version 3 cannot run" in said
+    assert "cannot start DWCP protocol version 3" in said
     assert "No module named 'novacron._native._nc'" in said
     assert "make install" in said
     protocol = two.ask("dwcp")["protocol"]
@@ -84,7 +84,7 @@ def test_encryption_is_left_out_only_where_both_nodes_have_it_off(
     out = one.run("dwcp")
     assert f", {'encrypted' if encrypted else 'not encrypted'}, " in out
     if encrypted:
-        assert one.ask("dwcp")["links"][0]["why"] == "encrypted: the answering node wants it"
+        assert one.ask("dwcp")["links"][0]["why"] == "encrypted: the acceptor requires encryption"
     assert digest(two.transfers / "disk.img") == digest(image)
 
 

@@ -30,15 +30,15 @@ def test_links_and_pipes_in_a_tree_are_skipped_and_told_of(nodes: Pair, tmp_path
     view = json.loads(out)
     assert (view["state"], view["files_skipped"]) == ("done", 2)
     assert {each["path"]: each["why"] for each in view["skipped"]} == {
-        "tree/link": "it is a symbolic link",
-        "tree/pipe": "it is a pipe",
+        "tree/link": "the path is a symbolic link",
+        "tree/pipe": "the path is a pipe",
     }
     again = one.start_command("send", "-r", "--overwrite", str(tree), f"{two.peer}:")
     out, err = again.communicate(timeout=DEADLINE)
     assert again.returncode == 1, err
     assert "2 skipped" in out
-    assert "2 left out" in err
-    assert "tree/pipe: it is a pipe" in err
+    assert "2 skipped" in err
+    assert "tree/pipe: the path is a pipe" in err
     arrived = two.transfers / "tree"
     assert sorted(path.name for path in arrived.iterdir()) == ["a b"]
     for file in (tree / "a b").iterdir():

@@ -138,7 +138,7 @@ def test_an_operator_sends_from_the_directories_only_and_through_no_link(
     one.run("token", "create", "op", "--role", "operator", "--output", str(token))
     as_operator = ("--token-file", str(token))
     err = one.run("send", str(image), f"{two.peer}:", *as_operator, fails=1)
-    assert "may not be moved by the role operator" in err
+    assert "cannot be transferred with the operator role" in err
     (one.transfers / "link").symlink_to(tmp_path)
     (one.transfers / "direct.img").symlink_to(image)
     for name in ("link/disk.img", "direct.img"):

@@ -36,7 +36,9 @@ def novacron(data: Path) -> Iterator[Novacron]:
 def test_a_machine_from_its_first_line_to_its_last(novacron: Novacron, data: Path) -> None:
     kernel, initrd = build(print)
     create = f"vm create web --memory 256M --kernel {kernel} --initrd {initrd} --append"
-    assert novacron(create, APPEND).startswith("web runs; `novacron vm console web`")
+    assert novacron(create, APPEND).startswith(
+        "web is running; connect with `novacron vm console web`"
+    )
     assert novacron("vm list").splitlines()[1].split()[:3] == ["web", "running", "1"]
 
     console = Terminal("vm", "console", "web", "--data-dir", str(data))
@@ -61,16 +63,16 @@ def test_a_machine_from_its_first_line_to_its_last(novacron: Novacron, data: Pat
 
     assert "did you mean web?" in novacron("vm show wbe", fails=1)
     assert "novacron vm delete --force web" in novacron("vm delete web", fails=1)
-    assert "brings it into effect" in novacron("vm edit web --memory 300M")
+    assert "`novacron vm restart web`" in novacron("vm edit web --memory 300M")
     assert novacron("vm stop web") == "web is stopped\n"
     shown = json.loads(novacron("vm show web --json"))
     assert (shown["state"], shown["pid"], shown["memory_bytes"]) == ("stopped", None, 300 * 2**20)
-    assert novacron("vm rename web shop") == "web is now shop\n"
-    assert novacron("vm delete shop") == "shop is deleted\n"
+    assert novacron("vm rename web shop") == "renamed web to shop\n"
+    assert novacron("vm delete shop") == "shop was deleted\n"
 
     # Both files are kept as images: a second machine sends nothing.
     images = json.loads(novacron("image list --json"))["images"]
-    assert novacron(create, "quiet").startswith("web runs")
+    assert novacron(create, "quiet").startswith("web is running")
     assert [image["id"] for image in json.loads(novacron("image list --json"))["images"]] == [
         image["id"] for image in images
     ]

@@ -53,7 +53,7 @@ def test_the_page_logs_in_uploads_and_gets_events_and_outlasts_a_restart_through
         browser.press("/")
         browser.type("sma")
         node.kill()
-        browser.wait_for_text("a gateway reports status 502", "[role=alert]")
+        browser.wait_for_text("status 502", "[role=alert]")
         browser.wait_for_text("small", "tbody")
         look(browser, "outage")
         browser.evaluate("window.socketUrl = null")

@@ -161,7 +161,7 @@ def test_rules_are_replaced_and_ignored_by_name(tmp_path: Path, encoding: str) -
     file = rule_file(tmp_path, {"alert": "NovaCronBootSlow", "expr": "up"}, encoding=encoding)
     rules, problems = load([file], ["novacronvmdown", "Misspelt"])
     assert [rule.query.text for rule in rules if rule.name.endswith(("Slow", "VmDown"))] == ["up"]
-    assert problems == ["there is no rule Misspelt [monitoring.alerts.ignore]"]
+    assert problems == ["rule Misspelt not found [monitoring.alerts.ignore]"]
 
 
 @pytest.mark.parametrize(
@@ -170,14 +170,14 @@ def test_rules_are_replaced_and_ignored_by_name(tmp_path: Path, encoding: str) -
         ({"expr": "up >"}, "rule Bad of"),
         ({"expr": ""}, "it needs"),
         ({"expr": "1 + 1"}, "names no metric"),
-        ({"expr": "absent(up)"}, "only Prometheus evaluates absent()"),
+        ({"expr": "absent(up)"}, "absent() is supported only by Prometheus"),
         ({"expr": "up offset 5m"}, "offset"),
         ({"expr": "up > bool 1"}, "bool"),
         ({"expr": "rate(up[2d])"}, "more than a day"),
-        ({"for": 5}, "with its unit"),
+        ({"for": 5}, "with a unit"),
         ({"lables": {}}, "`lables`"),
         ({"labels": ["a"]}, "must map names"),
-        ({"annotations": {"summary": "{{ range . }}"}}, "only Prometheus expands"),
+        ({"annotations": {"summary": "{{ range . }}"}}, "supported only by Prometheus"),
     ],
 )
 def test_a_faulty_rule_is_named_and_costs_no_other(tmp_path: Path, fault: dict, said: str) -> None:

@@ -116,7 +116,7 @@ CAUSES = (
         not_pem,
         1,
         "cannot read the certificate {root}/node.pem",
-        "it is not valid PEM",
+        "invalid PEM",
         "restore the file, or export the certificate again as PEM",
         "security.certificate",
     ),
@@ -143,9 +143,9 @@ CAUSES = (
         expired,
         1,
         "cannot use {root}/node.pem",
-        "it expired at 20",
-        "have it renewed by whoever issued it, or set the clock (timedatectl) if that is wrong; see "
-        "the runbook expired-certificate",
+        "the certificate expired at 20",
+        "ask the issuer to renew the certificate, or set the clock (timedatectl) if it is wrong; "
+        "see the runbook expired-certificate",
         "security.certificate",
     ),
     Cause(
@@ -153,7 +153,7 @@ CAUSES = (
         not_yet_valid,
         1,
         "cannot use {root}/node.pem",
-        ", and this machine's clock says 20",
+        ", but the host time is 20",
         "set the clock (timedatectl), or replace the certificate if the clock is right; see the "
         "runbook clock-set-back",
         "security.certificate",
@@ -172,8 +172,8 @@ CAUSES = (
         key_with_pass_phrase,
         1,
         "cannot read the private key file:{root}/node.key",
-        "it is protected by a pass phrase",
-        "store it without one, with mode 0600",
+        "the key is passphrase-protected",
+        "store it unencrypted, with mode 0600",
         "security.private_key",
     ),
     Cause(
@@ -181,8 +181,8 @@ CAUSES = (
         other_authority,
         1,
         "cannot use {root}/node.pem",
-        "it was not signed by the certificate authority this node trusts",
-        "use certificate and authority that belong together",
+        "not signed by a trusted CA",
+        "use a matching certificate and CA",
         "security.ca_certificate",
     ),
     Cause(
@@ -190,8 +190,9 @@ CAUSES = (
         other_node,
         1,
         "cannot use {root}/node.pem",
-        "it names node 11111111-2222-4333-8444-555555555555, and this is node " + NODE_ID,
-        "have one issued with the URI name urn:novacron:node:" + NODE_ID,
+        "the certificate is for node 11111111-2222-4333-8444-555555555555, but this is node "
+        + NODE_ID,
+        "request a certificate with the URI SAN urn:novacron:node:" + NODE_ID,
         "security.certificate",
     ),
     Cause(
@@ -201,7 +202,7 @@ CAUSES = (
         "the configuration is invalid",
         "security.private_key is not set; accepted: all of security.ca_certificate, "
         "security.certificate, security.private_key, or none",
-        "correct it",
+        "correct the configuration",
         "security.ca_certificate",
     ),
     Cause(
@@ -210,14 +211,14 @@ CAUSES = (
         0,
         "The certificate {root}/node.pem expires at 20",
         "",
-        "replace the file, the node takes the new one without a restart",
+        "replace the file, and the node will reload it without a restart",
     ),
     Cause(
         "the clock was set back",
         clock_set_back,
         0,
         "The clock was set back",
-        "it is 7 days behind the newest time this node has seen",
+        "is 7 days behind the latest time this node has seen",
         "set it with timedatectl, and see the runbook clock-set-back",
     ),
     Cause(
@@ -225,7 +226,7 @@ CAUSES = (
         clock_set_back_before_the_certificate,
         1,
         "the clock was set back",
-        "it is 7 days behind the newest time this node has seen, and certificates are not valid yet",
+        "is 7 days behind the latest time this node has seen, and certificates are not yet valid",
         "set the clock (timedatectl set-ntp true) and start the node again; see the runbook "
         "clock-set-back",
         "security.clock_tolerance",
@@ -234,8 +235,8 @@ CAUSES = (
         "the node's own certificate is damaged",
         node_certificate_damaged,
         0,
-        "The node's certificate was damaged (it is not valid PEM)",
-        "it lies in {data}/quarantine/node.pem.",
+        "The node's certificate was corrupt (invalid PEM)",
+        "moved to {data}/quarantine/node.pem.",
         "a new one was issued",
     ),
 )

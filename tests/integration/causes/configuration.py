@@ -112,8 +112,8 @@ def unknown_class(scene: Scene) -> None:
 
 _INVALID = "the configuration is invalid"
 _CORRECT = (
-    "correct it and try again; `novacron config check` validates without starting, "
-    "`novacron config explain KEY` says what a key takes"
+    "correct the configuration and try again; `novacron config check` validates it without "
+    "starting, `novacron config explain KEY` shows a key's accepted values"
 )
 
 CAUSES = (
@@ -123,8 +123,8 @@ CAUSES = (
             (
                 "YAML with an open bracket",
                 bad_yaml,
-                "node.yaml:4: YAML: did not find expected ',' or ']'; is a bracket or a quote "
-                "above not closed? (line 4, column 8) 4 | network: ^",
+                "node.yaml:4: YAML: did not find expected ',' or ']'; check for an unclosed "
+                "bracket or quote above (line 4, column 8) 4 | network: ^",
                 "",
             ),
             (
@@ -137,40 +137,39 @@ CAUSES = (
             (
                 "YAML that is indented wrongly",
                 indentation,
-                "node.yaml:3: YAML: mapping values are not allowed in this context; is the line "
-                "indented too far, or a text with a colon not in quotes? (line 3, column 7) 3 | "
+                "node.yaml:3: YAML: mapping values are not allowed in this context; check for "
+                "excess indentation, or an unquoted string with a colon (line 3, column 7) 3 | "
                 "tls: off ^",
                 "",
             ),
             (
                 "JSON with a comma too many",
                 bad_json,
-                "node.json:1: JSON: a key in double quotes is expected here; is there a comma "
-                "too many before it?",
+                "node.json:1: JSON: expected a key in double quotes; check for a trailing comma",
                 "",
             ),
             (
                 "a section twice",
                 same_key_twice,
-                "node.yaml:3: YAML: 'api' is there twice, first in line 1",
+                "node.yaml:3: YAML: duplicate key 'api', first defined in line 1",
                 "",
             ),
             (
                 "an unknown key",
                 unknown_key,
-                "node.yaml:2: api.prot: there is no such key; did you mean api.port?",
+                "node.yaml:2: api.prot: unknown key; did you mean api.port?",
                 "api.prot",
             ),
             (
                 "an unknown section",
                 unknown_section,
-                "node.yaml:1: databse: there is no such key; did you mean database?",
+                "node.yaml:1: databse: unknown key; did you mean database?",
                 "databse",
             ),
             (
                 "a key in the wrong section",
                 wrong_section,
-                "node.yaml:2: api.log_level: there is no such key; did you mean system.log_level?",
+                "node.yaml:2: api.log_level: unknown key; did you mean system.log_level?",
                 "api.log_level",
             ),
             (
@@ -190,7 +189,7 @@ CAUSES = (
             (
                 "no blank after a colon",
                 missing_space,
-                "node.yaml:1: api: is a section; accepted: a mapping of its keys, with a blank "
+                "node.yaml:1: api: is a section; accepted: a mapping of its keys, with a space "
                 "after each colon",
                 "api",
             ),
@@ -211,11 +210,11 @@ CAUSES = (
             (
                 "several mistakes at once",
                 several,
-                "4 problems 1. {root}/node.yaml:2: api.prot: there is no such key; did you mean "
-                'api.port? 2. {root}/node.yaml:3: api.port: "eighty" is text; accepted: a whole '
-                "number, at least 0 and at most 65535 3. {root}/node.yaml:5: cache.ttl: -1 is "
-                "not accepted; accepted: a number of seconds (or 90s, 5m), greater than 0 and at most "
-                '31622400 4. NOVACRON_DATABASE__READERS: database.readers: "many" is text',
+                "4 problems 1. {root}/node.yaml:2: api.prot: unknown key; did you mean api.port? "
+                '2. {root}/node.yaml:3: api.port: "eighty" is text; accepted: a whole number, at '
+                "least 0 and at most 65535 3. {root}/node.yaml:5: cache.ttl: -1 is not accepted; "
+                "accepted: a number of seconds (or 90s, 5m), greater than 0 and at most 31622400 "
+                '4. NOVACRON_DATABASE__READERS: database.readers: "many" is text',
                 "",
             ),
             (
@@ -241,20 +240,20 @@ CAUSES = (
             (
                 "an unknown key on the command line",
                 set_unknown,
-                "--set api.prot: there is no such key; did you mean api.port?",
+                "--set api.prot: unknown key; did you mean api.port?",
                 "api.prot",
             ),
             (
                 "the class of an unknown component",
                 unknown_component,
-                "--set boot.criticality.databse: there is no such component; did you mean "
+                "--set boot.criticality.databse: unknown component; did you mean "
                 "boot.criticality.database?",
                 "boot.criticality.databse",
             ),
             (
                 "the time limit of an unknown component",
                 unknown_timeout,
-                "--set boot.start_timeout.databse: there is no such component; did you mean "
+                "--set boot.start_timeout.databse: unknown component; did you mean "
                 "boot.start_timeout.database?",
                 "boot.start_timeout.databse",
             ),
@@ -272,7 +271,7 @@ CAUSES = (
         no_such_file,
         78,
         "cannot read the configuration file {root}/node.yml",
-        "it does not exist",
+        "the file does not exist",
         "correct the path given with --config or NOVACRON_CONFIG",
     ),
     Cause(
@@ -280,15 +279,15 @@ CAUSES = (
         file_is_a_directory,
         78,
         "cannot read the configuration file {root}",
-        "it is a directory",
-        "name a YAML or JSON file in it",
+        "is a directory",
+        "specify a YAML or JSON file",
     ),
     Cause(
         "the file is not permitted",
         file_not_permitted,
         78,
         "cannot read the configuration file {root}/node.yaml",
-        "permission is denied to the user this runs as",
-        "make it and the directories above it readable for that user",
+        "permission denied",
+        "make the file and its parent directories readable by the current user",
     ),
 )

@@ -83,7 +83,7 @@ CAUSES = (
         "the data directory {data} cannot be used",
         "permission denied to user nobody at {data}/boot; {data} belongs to user root and has mode "
         "0755",
-        "give the directory to user nobody (chown -R), or set system.data_dir",
+        "change the directory's owner to user nobody (chown -R), or set system.data_dir",
         "system.data_dir",
     ),
     Cause(
@@ -92,7 +92,8 @@ CAUSES = (
         1,
         "the data directory {data} cannot be used",
         "permission denied to user nobody at {data}; {root}/system belongs to user root",
-        "make the directory for user nobody, as root: “install -d -m 700 -o nobody {data}”, or set",
+        "create the directory for user nobody, as root: “install -d -m 700 -o nobody {data}”, or "
+        "set",
         "system.data_dir",
     ),
     Cause(
@@ -110,8 +111,8 @@ CAUSES = (
         is_a_file,
         1,
         "the data directory {data} cannot be used",
-        "{data} is there and is not a directory",
-        "move it away, or set system.data_dir to a directory",
+        "{data} exists and is not a directory",
+        "move that file aside, or set system.data_dir to a directory",
         "system.data_dir",
     ),
     Cause(
@@ -119,8 +120,8 @@ CAUSES = (
         read_only,
         1,
         "the data directory {data} cannot be used",
-        "its file system is mounted read-only",
-        "mount it writable (the kernel makes it read-only after a disk error: see dmesg)",
+        "the file system is mounted read-only",
+        "remount it read-write (a disk error makes it read-only: see dmesg)",
         "system.data_dir",
     ),
     Cause(
@@ -128,7 +129,7 @@ CAUSES = (
         full,
         1,
         "the data directory {data} cannot be used",
-        "its file system is full",
+        "the file system is full",
         "free some space there, or set system.data_dir to a larger file system",
         "system.data_dir",
     ),
@@ -145,9 +146,9 @@ CAUSES = (
         "the disk gets full during the boot",
         full_while_booting,
         1,
-        "the database {data}/database/novacron.db cannot be made or repaired",
-        "no space is left on its file system",
-        "free some space on the file system of {data}/database",
+        "the database {data}/database/novacron.db cannot be created or repaired",
+        "no space left on the file system",
+        "free up space on the file system of {data}/database",
         "database.path",
     ),
     Cause(
@@ -155,15 +156,15 @@ CAUSES = (
         used_by_another_node,
         1,
         "the data directory {data} is in use",
-        "another node runs on it (pid {pid}, boot ",
-        "stop that node first, or give this one a data directory of its own",
+        "another node holds the lock (pid {pid}, boot ",
+        "stop that node first, or use a separate data directory",
         "system.data_dir",
     ),
     Cause(
         "the ready file in a directory that is not there",
         ready_file_nowhere,
         1,
-        "the ready file {root}/run/ready.json cannot be written",
+        "cannot write the ready file {root}/run/ready.json",
         "there is no directory {root}/run",
         "create the directory or make it writable for this user, or name another file with "
         "--ready-file",

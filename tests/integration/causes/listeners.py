@@ -68,7 +68,7 @@ CAUSES = (
         1,
         "cannot listen on 127.0.0.1:{port}",
         "the port is in use by {holder}",
-        "stop that process, or set api.port to another port (0 takes a free one)",
+        "stop that process, or set api.port to another port (0 picks a free one)",
         "api.port",
     ),
     Cause(
@@ -114,7 +114,7 @@ CAUSES = (
         "the configuration is invalid",
         "network.port and api.port are both 47123 on one address; accepted: a different port for "
         "each, or 0 for a free one",
-        "correct it",
+        "correct the configuration",
         "network.port",
     ),
     Cause(
@@ -122,9 +122,8 @@ CAUSES = (
         port_in_address,
         78,
         "the configuration is invalid",
-        "'0.0.0.0:7400' is an address and a port; accepted: the address alone; the port belongs in "
-        "api.port",
-        "correct it",
+        "'0.0.0.0:7400' includes a port; accepted: the address alone; the port belongs in api.port",
+        "correct the configuration",
         "api.listen_address",
     ),
     Cause(
@@ -141,7 +140,7 @@ CAUSES = (
         address_is_no_address,
         1,
         "cannot listen on node-7.invalid:0",
-        "'node-7.invalid' is neither an address nor a name that can be looked up",
+        "'node-7.invalid' is neither an IP address nor a resolvable name",
         "set network.listen_address to an address of this host",
         "network.listen_address",
     ),
