@@ -92,9 +92,9 @@ class DwcpStandIn:
         self.directory = directory
         self.pba = Pba(DataDirectory(directory), DwcpSettings, list, list)
         self._confinement = Confinement([directory])
-        self.peer_message: list[tuple[Any, ...]] = []
+        self.calls: list[tuple[Any, ...]] = []
         self.known = [
-            TransferStandIn(bytes.fromhex(start + "0" * 28), self.peer_message, state)
+            TransferStandIn(bytes.fromhex(start + "0" * 28), self.calls, state)
             for start, state in (("ab54", "moving"), ("ab53", "done"))
         ]
 
@@ -124,8 +124,8 @@ class TransfersStandIn:
     def _start(
         self, direction: str, node: str, options: TransferOptions, anywhere: bool
     ) -> Transfer:
-        self._dwcp.peer_message.append(("start", (direction, node, options, anywhere)))
-        transfer = TransferStandIn(secrets.token_bytes(16), self._dwcp.peer_message)
+        self._dwcp.calls.append(("start", (direction, node, options, anywhere)))
+        transfer = TransferStandIn(secrets.token_bytes(16), self._dwcp.calls)
         transfer.options, transfer.tenant = options, options.tenant
         self._dwcp.known.insert(0, transfer)
         return transfer

@@ -27,7 +27,7 @@ class NetworkStandIn:
     name = "network"
 
     def __init__(self) -> None:
-        self.retired_cas: list[str] = []
+        self.retired: list[str] = []
 
     def statistics(self) -> Mapping[str, Any]:
         peer = {
@@ -55,13 +55,13 @@ class NetworkStandIn:
             "seen_seconds": 1.5,
         }
         rows = [own | {"state": "this node"}, other | {"state": "connected"}]
-        return [row for row in rows if row["node_id"] not in self.retired_cas]
+        return [row for row in rows if row["node_id"] not in self.retired]
 
     async def find_witnesses(self, node_id: str) -> list[str]:
         return []
 
     async def remove_member(self, node_id: str) -> bool:
-        self.retired_cas.append(node_id)
+        self.retired.append(node_id)
         return True
 
 

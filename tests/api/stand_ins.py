@@ -453,15 +453,15 @@ class OrchestrationStandIn(InCluster):
 
     def __init__(self, line: Line | None = None) -> None:
         self.available = True
-        self.peer_message: list[tuple[Any, ...]] = []
-        self.vms = MachinesStandIn(self.peer_message)
-        self.migration = LeavingStandIn(self.peer_message)
-        self.drains = DrainsStandIn(self.peer_message)
+        self.calls: list[tuple[Any, ...]] = []
+        self.vms = MachinesStandIn(self.calls)
+        self.migration = LeavingStandIn(self.calls)
+        self.drains = DrainsStandIn(self.calls)
         self.doctor = DoctorStandIn()
         self.pool_service = PoolsStandIn()
         self.replicas = ReplicasStandIn()
         self.trash = TrashStandIn()
-        self.images = ImagesStandIn(self.peer_message)
+        self.images = ImagesStandIn(self.calls)
         self.cluster_images = ClusterImagesStandIn(self.images)
         self.tasks = TasksStandIn()
         self.events = Events()

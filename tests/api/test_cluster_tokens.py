@@ -209,7 +209,7 @@ async def test_while_the_database_is_away_only_word_of_a_change_ends_a_known_tok
 async def test_a_change_that_cannot_be_kept_says_so(cluster: Cluster) -> None:
     id, secret = await cluster.token()
     cluster.database.away = True
-    with pytest.raises(ClusterTokensUnavailableError, match="cannot make the token"):
+    with pytest.raises(ClusterTokensUnavailableError, match="create the token"):
         await cluster.token()
     with pytest.raises(ClusterTokensUnavailableError, match="cannot revoke the token"):
         await cluster.first.revoke(id)
@@ -383,7 +383,7 @@ async def test_two_that_rotate_at_once_do_not_undo_each_other(cluster: Cluster) 
             await trio.sleep(0.001)
         changes.set()
     assert len(made) == 1
-    assert "same time" in refused[0]
+    assert "concurrently" in refused[0]
     assert await cluster.second.authenticate(made[-1], HERE) is not None
 
 

@@ -74,9 +74,9 @@ async def test_a_machine_is_started_from_another_node_and_its_task_followed(pair
         pair.here.forwarder._tasks.clear()
         pair.there.tasks.advance("done")
         assert (await client.get(f"/api/v1/tasks/{TASK_ID}")).json()["state"] == "done"
-    [(verb, _, caller)] = pair.there.peer_message
+    [(verb, _, caller)] = pair.there.calls
     assert (verb, caller) == ("start", f"token:{who}@a")
-    assert pair.here.peer_message == []
+    assert pair.here.calls == []
     for node, actor in ((pair.a, f"token:{who}"), (pair.b, f"token:{who}@a")):
         begun, ended = pair.on_record(node, "vm.start")
         assert (begun["outcome"], ended["outcome"]) == ("started", "success")
@@ -151,7 +151,7 @@ async def test_the_machines_node_judges_by_itself(pair: Pair) -> None:
         assert said["problem"]["status"] == 403, role
     narrowed = {"kind": "token", "name": "eve", "role": "operator", "resources": ["tenant:blue"]}
     assert (await call(pair, "", caller=narrowed))["problem"]["status"] == 403
-    assert pair.there.peer_message == []
+    assert pair.there.calls == []
     denied = pair.on_record(pair.b, "vm.start")
     assert {record["outcome"] for record in denied} == {"denied"}
     assert {record["actor"] for record in denied} == {"token:eve@a"}
@@ -171,8 +171,8 @@ async def test_a_node_that_breaks_off_is_named(pair: Pair) -> None:
         pair.board.cut = (CALL.method, "answer")
         lost = await client.post("/api/v1/vms/web/start")
     assert lost.status_code == 503
-    assert "b did not answer" in lost.json()["detail"]
-    assert "may have done what" in lost.json()["remedy"]
+    assert "b did not respond" in lost.json()["detail"]
+    assert "`novacron nodes`" in lost.json()["remedy"]
     assert (lost.json()["code"], lost.json()["outcome"]) == ("vm.unresponsive", "unknown")
     assert "retry-after" not in lost.headers
 
@@ -241,7 +241,7 @@ async def test_files_go_both_ways_through_another_node(pair: Pair) -> None:
         ) as client:
             sent = await client.put("/nodes/b/images/upload?name=disk", content=b"x" * 3_000_000)
             assert (sent.status_code, sent.json()["task"]["id"]) == (202, TASK_ID)
-        assert pair.there.peer_message[-1][-1] == 3_000_000
+        assert pair.there.calls[-1][-1] == 3_000_000
         async with opened(pair.a, "/vms/web/export") as stream:
             size = 0
             while isinstance(message := await stream.get_message(), bytes):
@@ -251,17 +251,17 @@ async def test_files_go_both_ways_through_another_node(pair: Pair) -> None:
 
 async def test_only_a_node_that_nobody_sees_can_be_removed(pair: Pair) -> None:
     async with calling(pair.a, Role.OPERATOR) as client:
-        for name, why in (("a", "it is the node that was asked"), ("b", "it answers")):
+        for name, why in (("a", "itself"), ("b", "still responds")):
             refused = await client.delete(f"/api/v1/cluster/nodes/{name}")
-            assert (refused.status_code, refused.json()["detail"]) == (
-                409,
-                f"{name} is not gone: {why}",
-            )
+            assert refused.status_code == 409
+
+            assert f"cannot remove {name} " in refused.json()["detail"]
+            assert why in refused.json()["detail"]
         pair.board.broken = True
         removed = await client.delete("/api/v1/cluster/nodes/b")
         assert removed.json() == {"node_id": "b", "name": "b", "vms": ["web"], "fates": []}
     assert pair.a.network is not None
-    assert pair.a.network.retired_cas == pair.here.failover.given_up == ["b"]
+    assert pair.a.network.retired == pair.here.failover.given_up == ["b"]
     assert pair.a.state is not None
     assert pair.a.state.confirmed_removal == "b"
 
@@ -275,7 +275,7 @@ async def test_a_removal_that_a_peer_forwards_frees_no_vote(pair: Pair) -> None:
     await remove.handler(caller, remove.request_record().model_validate({"node": "b"}))
     assert pair.a.network is not None
     assert pair.a.state is not None
-    assert (pair.a.network.retired_cas, pair.a.state.confirmed_removal) == (["b"], "")
+    assert (pair.a.network.retired, pair.a.state.confirmed_removal) == (["b"], "")
 
 
 async def test_only_a_silent_nodes_name_is_released(pair: Pair) -> None:

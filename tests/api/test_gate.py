@@ -172,13 +172,13 @@ async def test_a_change_that_is_made_stands_although_its_outcome_cannot_be_recor
     async with calling(node, Role.ADMIN) as client:
         answer = await client.post("/api/v1/tokens", json={"name": "ci", "role": "viewer"})
     assert answer.status_code == 201
-    assert "the outcome of a call is not in the audit log" in caplog.text
+    assert "cannot write the outcome" in caplog.text
 
 
 @pytest.mark.parametrize(
     ("header", "why"),
     [
-        ("Basic dXNlcjpwYXNz", "not of the scheme Bearer"),
+        ("Basic dXNlcjpwYXNz", "Bearer scheme"),
         ("Bearer", "unknown"),
         ("Bearer nct_0000000000000000_AAAA", "unknown"),
         ("Bearer \xff\xfe", "unknown"),
@@ -212,7 +212,7 @@ async def test_a_certificate_that_is_none_of_ours_is_refused(node: Node) -> None
     async with calling(node, certificate=b"not a certificate") as client:
         answer = await client.get("/api/v1/status")
     assert answer.status_code == 401
-    assert "its certificate" in answer.json()["detail"]
+    assert "client certificate rejected" in answer.json()["detail"]
 
 
 @pytest.mark.parametrize(

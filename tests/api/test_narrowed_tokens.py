@@ -70,8 +70,8 @@ async def test_it_sees_its_own_transfers_alone(node: Node, inside: Path) -> None
         assert (await client.get("/api/v1/transfers/ab54")).status_code == 200
         other = await client.get("/api/v1/transfers/ab53")
     assert other.status_code == 403
-    assert "tenant:acme, which tenant:other is not among" in other.json()["detail"]
-    assert "not narrowed" in other.json()["remedy"]
+    assert "tenant:acme, which does not include tenant:other" in other.json()["detail"]
+    assert "unrestricted token" in other.json()["remedy"]
     async with narrowed(node, f"directory:{inside}/other") as client:
         assert await listed(client) == ["ab53"]
     async with narrowed(node, "tenant:acme", f"directory:{inside}/other") as client:
@@ -91,10 +91,10 @@ async def test_it_steers_its_own_transfers_alone(node: Node, inside: Path, verb:
     body = {"limit_bps": 7}
     async with narrowed(node, "tenant:acme") as client:
         assert (await client.post(f"/api/v1/transfers/ab54/{verb}", json=body)).status_code == 200
-        told = list(node.dwcp.peer_message)
+        told = list(node.dwcp.calls)
         refused = await client.post(f"/api/v1/transfers/ab53/{verb}", json=body)
     assert refused.status_code == 403
-    assert node.dwcp.peer_message == told
+    assert node.dwcp.calls == told
     *_, before, after = records(node)
     assert (before["action"], before["outcome"]) == (f"transfer.{verb}", "started")
     assert (after["action"], after["outcome"]) == (f"transfer.{verb}", "denied")

@@ -22,13 +22,13 @@ def test_every_operation_has_a_rule() -> None:
 
 
 def test_an_action_without_a_rule_is_refused() -> None:
-    with pytest.raises(PolicyError, match=r"no rule says who may do peers\.count"):
+    with pytest.raises(PolicyError, match=r"no access rule for its action peers\.count"):
         check_policy([operation("peers.count", "GET")])
 
 
 @pytest.mark.parametrize(("action", "method"), [("vm.read", "POST"), ("vm.create", "GET")])
 def test_exactly_the_changing_methods_do_what_changes_something(action: str, method: str) -> None:
-    with pytest.raises(PolicyError, match="whether it changes anything"):
+    with pytest.raises(PolicyError, match="disagree"):
         check_policy([operation(action, method)])
 
 

@@ -67,7 +67,7 @@ def test_only_what_works_is_added_and_what_is_deleted_is_not_in_use(
     run("context", "rm", "prod")
     listed = json.loads(run("context", "--json")[1])["contexts"]
     assert [(one["name"], one["in_use"]) for one in listed] == [("local", True), ("lab", False)]
-    assert "known are local, lab" in run("status", "--context", "prod")[2]
+    assert "contexts: local, lab" in run("status", "--context", "prod")[2]
 
 
 def test_a_command_about_this_host_is_not_taken_for_one_about_a_context(
@@ -76,8 +76,8 @@ def test_a_command_about_this_host_is_not_taken_for_one_about_a_context(
     for command in (["logs"], ["token", "list"], ["audit", "verify"]):
         status, _, err = run("--context", "lab", *command, "--data-dir", str(node.root))
         assert status == 1
-        assert "works on the files of this host" in err
-    assert "not the context prod" in run("config", "check")[2]
+        assert "local files only" in err
+    assert "not to context prod" in run("config", "check")[2]
 
 
 @pytest.mark.parametrize("content", ["{", "[]", '{"contexts": {"a": {}}}'])

@@ -320,7 +320,7 @@ def test_data_for_a_closed_standard_output_is_a_failure(
         patch.setattr(sys, "stdout", substitute)
         for line in ("vm export web -", "vm port web 80"):
             status, _, err = command(line)
-            assert (status, "it is closed" in err) == (1, True)
+            assert (status, "is closed" in err) == (1, True)
 
 
 def test_a_reader_that_left_does_not_turn_a_failure_into_success(

@@ -257,8 +257,8 @@ def test_a_gateway_that_answers_itself_is_named(rest: Answers, status: int, reme
     ("begins_in_hours", "clock_ahead_hours", "why", "remedy"),
     [
         (2, 0, "issued while a clock was ahead", "certificate renew"),
-        (2, 3, "but the node's clock says", "set the clock"),
-        (-3, 0, "it ended at", "expired-certificate"),
+        (2, 3, "but the node's clock reads", "timedatectl"),
+        (-3, 0, "expired at", "expired-certificate"),
     ],
 )
 def test_dates_are_blamed_on_a_clock_or_the_certificate_and_not_on_the_ca_file(

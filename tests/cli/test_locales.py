@@ -76,7 +76,7 @@ def test_a_name_that_nodes_cannot_exchange_is_refused_before_a_transfer(
     node: DataDirectory, rest: Answers, words: tuple[str, ...]
 ) -> None:
     args = build_parser(words).parse_args([*words, *at(node)])
-    with pytest.raises(TransferArgumentError, match="not UTF-8"):
+    with pytest.raises(TransferArgumentError, match="UTF-8"):
         args.run(args)
     assert rest.posted == []
 

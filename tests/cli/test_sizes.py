@@ -30,14 +30,14 @@ def test_fractions_bytes_and_large_disks() -> None:
     ("read", "text", "hint"),
     [
         (parse_memory, "2", "write 2G"),
-        (parse_memory, "2048B", "needs 32M at least"),
-        (parse_disk_size, "20", "write 20G for GiB; write 20M for that"),
+        (parse_memory, "2048B", "at least 32M"),
+        (parse_disk_size, "20", "20G for GiB; use 20M for MiB"),
         (parse_size, "1,5G", "write 1.5G"),
-        (parse_size, "lots", "write 20G, 512M or 1.5G"),
-        (parse_size, "", "write 20G"),
-        (parse_size, "-2G", "write 20G"),
-        (parse_size, "0G", "is nothing"),
-        (parse_size, "9999999999T", "is too much"),
+        (parse_size, "lots", "use 20G, 512M or 1.5G"),
+        (parse_size, "", "use 20G"),
+        (parse_size, "-2G", "use 20G"),
+        (parse_size, "0G", "is zero"),
+        (parse_size, "9999999999T", "too large"),
     ],
 )
 def test_a_mistake_is_answered_with_an_example(read: object, text: str, hint: str) -> None:

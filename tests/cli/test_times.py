@@ -49,5 +49,5 @@ def test_times_are_taken_as_people_type_them() -> None:
     assert parse_time("00:00") == parse_time("today")
     assert parse_time("1h") <= parse_time("59m ago") < parse_time("now") <= time.time()
     for text in ("", "soon", "25:99", "2026-13-01", "5"):
-        with pytest.raises(argparse.ArgumentTypeError, match="is no time"):
+        with pytest.raises(argparse.ArgumentTypeError, match="invalid time"):
             parse_time(text)

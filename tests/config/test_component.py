@@ -64,7 +64,7 @@ async def test_a_directory_open_to_others_is_closed_and_said(
     with caplog.at_level(logging.WARNING, "novacron.config"):
         await start(Configuration(load(environ={}), data_directory))
     assert stat.S_IMODE(data_directory.secrets.stat().st_mode) == 0o700
-    assert "open to other users" in caplog.text
+    assert "accessible to other users" in caplog.text
     # The root may be a directory that was shared on purpose, or by mistake: it is left alone.
     assert stat.S_IMODE(data_directory.root.stat().st_mode) == 0o755
 
@@ -81,10 +81,10 @@ async def test_starting_again_changes_nothing(data_directory: DataDirectory) -> 
 @pytest.mark.parametrize(
     ("number", "kind", "words"),
     [
-        (errno.EACCES, DeniedError, "permission is denied"),
+        (errno.EACCES, DeniedError, "permission denied"),
         (errno.EROFS, DeniedError, "read-only"),
         (errno.ENOSPC, TransientError, "the disk is full"),
-        (errno.EDQUOT, TransientError, "the quota is used up"),
+        (errno.EDQUOT, TransientError, "quota"),
         (errno.ELOOP, InvalidError, "symbolic links"),
         (errno.EIO, UnavailableError, "Input/output error"),
     ],
@@ -123,7 +123,7 @@ async def test_a_file_that_changed_while_starting_is_reported(
     file.write_text("api: {port: 2}\n")
     with caplog.at_level(logging.WARNING, "novacron.config"):
         await start(Configuration(loaded, data_directory))
-    assert "changed while the node was starting" in caplog.text
+    assert "changed during startup" in caplog.text
 
 
 async def test_deep_health_says_when_the_file_differs_from_what_runs(
@@ -138,7 +138,7 @@ async def test_deep_health_says_when_the_file_differs_from_what_runs(
     assert (await configuration.health_check(HealthDepth.SHALLOW)).message == ""
     file.unlink()
     health = await configuration.health_check(HealthDepth.DEEP)
-    assert f"{file} cannot be read (it does not exist)" in health.message
+    assert f"{file} cannot be read (the file does not exist)" in health.message
 
 
 async def test_rereading_sees_the_new_file_and_the_old_flags(

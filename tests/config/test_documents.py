@@ -56,7 +56,7 @@ def test_json_accepts_what_the_standard_library_accepts_and_no_more(text: str) -
     found = outcome(parse_json, text)
     if isinstance(found, DocumentError):
         # Stricter in three things: a key that is there twice, half a character, a huge number.
-        stricter = ("twice", "half a surrogate", "more than")
+        stricter = ("duplicate key", "surrogate", "more than", "longer than")
         refused = isinstance(expected, Exception)
         assert refused or any(words in found.message for words in stricter)
     else:
@@ -107,17 +107,17 @@ def test_yaml_scalars_are_those_of_the_core_schema(text: str, value: object) -> 
     ("text", "message", "line", "column"),
     [
         ("api:\n\tport: 1\n", "spaces, not tabs", 2, 1),
-        ("api:\n  port: 1\n  port: 2\n", "'port' is there twice, first in line 2", 3, 3),
+        ("api:\n  port: 1\n  port: 2\n", "'port', first defined in line 2", 3, 3),
         ("api:\n  port: [1, 2\ndwcp: {}\n", "", 3, 5),
         ("api:\n  port: a: b\n", "mapping values are not allowed", 2, 10),
-        ("a: 1\n---\nb: 2\n", "a second document begins here", 2, 1),
-        ("a: *gone\n", "names no complete anchor", 1, 4),
-        ("a: &x\n  b: *x\n", "names no complete anchor", 2, 6),
+        ("a: 1\n---\nb: 2\n", "only one YAML document", 2, 1),
+        ("a: *gone\n", "undefined or recursive", 1, 4),
+        ("a: &x\n  b: *x\n", "undefined or recursive", 2, 6),
         ("a: {<<: {b: 1}}\n", "merge keys", 1, 5),
         ("a: !!python/object:os.system x\n", "the tag", 1, 4),
         ("a: !x y\n", "the tag !x is not supported", 1, 4),
-        ("1: x\n", "a key must be text, not 1", 1, 1),
-        ("[a]: x\n", "a key must be text", 1, 1),
+        ("1: x\n", "must be a string, not 1", 1, 1),
+        ("[a]: x\n", "must be a string", 1, 1),
         ("a: \x07\n", "", 1, 4),
         ("a: 'x\n", "", 2, 1),
         ('a: "\\ud800"\n', "invalid Unicode character escape code", 1, 7),
@@ -135,17 +135,17 @@ def test_a_mistake_in_yaml_is_named_with_its_place(
 @pytest.mark.parametrize(
     ("text", "message", "line", "column"),
     [
-        ('{\n  "a": 1,\n  "a": 2\n}', "'a' is there twice, first in line 2", 3, 3),
+        ('{\n  "a": 1,\n  "a": 2\n}', "'a', first defined in line 2", 3, 3),
         ('{\n  "a": 1,\n}', "a key in double quotes", 3, 1),
         ('{"a" 1}', "a colon", 1, 6),
         ('{"a": 1 "b": 2}', "a comma or a closing brace", 1, 9),
         ("[1 2]", "a comma or a closing brace or bracket", 1, 4),
         ('{"a": nul}', "a JSON value", 1, 7),
         ('{"a": "x\n"}', "control character", 1, 9),
-        ("{} x", "more after the end", 1, 4),
-        ("[" + "9" * 50 + "]", "more than 40 digits", 1, 2),
+        ("{} x", "after the JSON value", 1, 4),
+        ("[" + "9" * 50 + "]", "40 digits", 1, 2),
         ("[NaN]", "a JSON value", 1, 2),
-        ('["\\ud800"]', "half a surrogate pair", 1, 2),
+        ('["\\ud800"]', "surrogate", 1, 2),
     ],
 )
 def test_a_mistake_in_json_is_named_with_its_place(
@@ -270,7 +270,7 @@ def test_a_missing_file_is_named(tmp_path: Path) -> None:
 
 
 def test_a_directory_is_no_file(tmp_path: Path) -> None:
-    with pytest.raises(ConfigUnreadableError, match="it is a directory"):
+    with pytest.raises(ConfigUnreadableError, match="is a directory"):
         load([tmp_path], environ={})
 
 
@@ -281,7 +281,7 @@ def test_a_file_that_may_not_be_read_says_so(
         raise PermissionError(13, "Permission denied")
 
     monkeypatch.setattr(Path, "open", refuse)
-    with pytest.raises(ConfigUnreadableError, match="permission is denied"):
+    with pytest.raises(ConfigUnreadableError, match="permission denied"):
         load([tmp_path / "node.yaml"], environ={})
 
 

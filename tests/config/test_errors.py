@@ -95,7 +95,7 @@ def problems(tmp_path: Path, text: str, **environ: str) -> list[str]:
         ("api: 5", "node.yaml:1: api: is a section; accepted: a mapping of its keys"),
         (
             "api:\n  port:7400",
-            "node.yaml:1: api: is a section; accepted: a mapping of its keys, with a blank after "
+            "node.yaml:1: api: is a section; accepted: a mapping of its keys, with a space after "
             "each colon",
         ),
         (
@@ -108,32 +108,32 @@ def problems(tmp_path: Path, text: str, **environ: str) -> list[str]:
             "node.yaml:1: a mapping of sections is expected, such as “api:” with its keys "
             "indented below it",
         ),
-        ("apy: {}", "node.yaml:1: apy: there is no such key; did you mean api?"),
+        ("apy: {}", "node.yaml:1: apy: unknown key; did you mean api?"),
         (
             "api: {prt: 1}",
-            "node.yaml:1: api.prt: there is no such key; did you mean api.port?",
+            "node.yaml:1: api.prt: unknown key; did you mean api.port?",
         ),
         (
             "system: {rate_limit: 1}",
-            "node.yaml:1: system.rate_limit: there is no such key; did you mean api.rate_limit?",
+            "node.yaml:1: system.rate_limit: unknown key; did you mean api.rate_limit?",
         ),
-        ("zzzzzz: 1", "node.yaml:1: zzzzzz: there is no such key"),
+        ("zzzzzz: 1", "node.yaml:1: zzzzzz: unknown key"),
         (
             "api.port: 7500",
-            "node.yaml:1: api.port: keys are nested in a file, not joined in one name; write it like "
+            "node.yaml:1: api.port: keys must be nested in a file, not joined in one name; write it like "
             "this:\n    api:\n      port: 7500",
         ),
         (
             "dwcp:\n  amst.port: 7500",
-            "node.yaml:2: dwcp.amst.port: keys are nested in a file, not joined in one name; write it "
+            "node.yaml:2: dwcp.amst.port: keys must be nested in a file, not joined in one name; write it "
             "like this:\n    dwcp:\n      amst:\n        port: 7500",
         ),
         (
             "NOVACRON_LOG_LEVEL: debug",
-            "node.yaml:1: NOVACRON_LOG_LEVEL: keys are nested in a file, not joined in one name; write "
+            "node.yaml:1: NOVACRON_LOG_LEVEL: keys must be nested in a file, not joined in one name; write "
             "it like this:\n    system:\n      log_level: debug",
         ),
-        ("api.prot: 1", "node.yaml:1: api.prot: there is no such key; did you mean api.port?"),
+        ("api.prot: 1", "node.yaml:1: api.prot: unknown key; did you mean api.port?"),
     ],
 )
 def test_each_mistake_has_its_words(tmp_path: Path, text: str, message: str) -> None:
@@ -146,14 +146,14 @@ def test_each_mistake_has_its_words(tmp_path: Path, text: str, message: str) -> 
         ("[api]\nport = 7500\n", "a TOML or INI file"),
         ("; a comment\n\n[api]\nport=7500\n", "a TOML or INI file"),
         ("port = 7500\n", "a TOML or INI file"),
-        ("NOVACRON_API__PORT=7500\n", "a file of variables, as for a shell or systemd"),
+        ("NOVACRON_API__PORT=7500\n", "a shell or systemd environment file"),
     ],
 )
 def test_a_file_of_another_format_is_told_what_it_is(
     tmp_path: Path, text: str, format: str
 ) -> None:
     assert problems(tmp_path, text) == [
-        f"node.yaml: this is {format}, and a configuration is YAML or JSON; write it like this:\n"
+        f"node.yaml: this is {format}, but the configuration must be YAML or JSON; write it like this:\n"
         "    api:\n      port: 7400"
     ]
 
@@ -166,7 +166,7 @@ def test_yaml_in_a_json_file_is_told_where_it_belongs(tmp_path: Path) -> None:
     ):
         load([file], environ={})
     file.write_text('// A comment\n{"api": {"port": 1}}')
-    with pytest.raises(ConfigInvalidError, match="JSON has no comments"):
+    with pytest.raises(ConfigInvalidError, match="comments"):
         load([file], environ={})
 
 
@@ -196,7 +196,7 @@ def test_all_mistakes_of_all_layers_are_reported_at_once(tmp_path: Path) -> None
     assert "7 problems" in text
     assert "\n  7. " in text
     assert (
-        "NOVACRON_API__PRT: no configuration key has this variable, so it sets nothing; "
+        "NOVACRON_API__PRT: the variable matches no configuration key and is ignored; "
         "did you mean NOVACRON_API__PORT?" in text
     )
     assert "novacron config explain" in text

@@ -19,7 +19,7 @@ def test_an_explanation_names_value_source_and_meaning(tmp_path: Path) -> None:
     assert found.value == 7
     assert found.default == 50.0
     assert found.source == f"{file}:2"
-    assert found.meaning == "Requests a second for each token or address."
+    assert found.meaning == "Requests per second for each token or address."
     assert found.accepted == "a number, greater than 0"
     assert found.reloadable
     assert found.environment == "NOVACRON_API__RATE_LIMIT"
@@ -46,7 +46,7 @@ def test_one_name_of_a_map_can_be_explained() -> None:
     [
         ("api.prt", "did you mean api.port"),
         ("api", "is a section"),
-        ("", "there is no configuration key"),
+        ("", "unknown configuration key"),
         ("api.port.x", "did you mean api.port"),
         ("zzzzzzzzz", "lists all keys"),
     ],

@@ -46,7 +46,7 @@ def test_a_setting_that_is_no_pair_is_a_usage_error(
     with pytest.raises(SystemExit) as caught:
         parse("--set", text)
     assert caught.value.code == 2
-    assert "KEY=VALUE is expected" in capsys.readouterr().err
+    assert "expected KEY=VALUE" in capsys.readouterr().err
 
 
 def test_the_file_is_the_first_that_was_named_or_is_at_a_usual_place(
@@ -66,7 +66,7 @@ def test_the_file_is_the_first_that_was_named_or_is_at_a_usual_place(
     assert load_from(parse(), {}).files == (usual,)
     usual.unlink()
     assert usual not in load_from(parse(), {}).files
-    with pytest.raises(ConfigUnreadableError, match="it does not exist"):
+    with pytest.raises(ConfigUnreadableError, match="does not exist"):
         load_from(parse(), {"NOVACRON_CONFIG": str(usual)})
 
 

@@ -89,8 +89,8 @@ def test_one_url_in_brackets_is_a_list(url: str) -> None:
 @pytest.mark.parametrize(
     ("path", "message"),
     [
-        ("/srv/$NOWHERE/node", "names the variable NOWHERE, which is not set"),
-        ("/srv/\r/node", "holds a control character"),
+        ("/srv/$NOWHERE/node", "unset variable NOWHERE"),
+        ("/srv/\r/node", "control character"),
     ],
 )
 def test_a_path_that_nobody_means_is_refused(

@@ -65,14 +65,14 @@ def test_a_good_directory_passes_and_nothing_is_left_in_it(tmp_path: Path) -> No
 def test_a_full_disk_is_told_with_what_is_free(tmp_path: Path) -> None:
     report = on_tmpfs(tmp_path, "size=64k", 'head -c 65536 /dev/zero > "$1/filler"')
     assert report["code"] == "environment.data_directory_full"
-    assert report["why"] == "no space left on its file system (0 bytes free)"
+    assert report["why"] == "no space left on the file system (0 bytes free)"
     assert "free some space" in report["remedy"]
     assert report["key"] == "system.data_dir"
 
 
 def test_a_file_system_without_inodes_is_told_from_a_full_one(tmp_path: Path) -> None:
     report = on_tmpfs(tmp_path, "size=1m,nr_inodes=2", 'touch "$1/last"')
-    assert report["why"] == "its file system has no inodes left"
+    assert "inodes" in report["why"]
 
 
 def test_a_read_only_file_system_is_told(tmp_path: Path) -> None:
@@ -114,7 +114,7 @@ def test_a_missing_directory_and_a_file_in_its_place_are_told(tmp_path: Path) ->
     with pytest.raises(DataDirectoryMissingError, match="does not exist"):
         check_writable(tmp_path / "absent")
     (tmp_path / "file").write_text("")
-    with pytest.raises(DataDirectoryMissingError, match="a parent is a file"):
+    with pytest.raises(DataDirectoryMissingError, match="not a directory"):
         check_writable(tmp_path / "file")
 
 

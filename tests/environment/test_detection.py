@@ -117,7 +117,7 @@ async def test_twenty_hanging_probes_cost_one_deadline_and_delay_nobody(
     unknown = [fact for name, fact in facts.items() if name != "good"]
     assert len(unknown) == 20
     assert {fact["state"] for fact in unknown} == {"unknown"}
-    assert {fact["reason"] for fact in unknown} == {"no answer within 2 s"}
+    assert {fact["reason"] for fact in unknown} == {"timed out after 2 s"}
     assert {fact["value"] for fact in unknown} == {None}
 
 

@@ -98,10 +98,10 @@ GOOD = encode_identity(ONE, 1.0)
         (GOOD[:40], "not JSON"),
         (b"[" * 3000, "not JSON"),
         (b"[1]", "not a JSON object"),
-        (b"{}", "format this version does not know"),
-        (GOOD.replace(b"1111-", b"1112-", 1), "checksum does not fit"),
-        (GOOD.replace(b'"format": 1', b'"format": 2'), "format this version does not know"),
-        (encode_identity(NodeId("my-host"), 1.0), "no node ID"),
+        (b"{}", "unsupported file format"),
+        (GOOD.replace(b"1111-", b"1112-", 1), "checksum mismatch"),
+        (GOOD.replace(b'"format": 1', b'"format": 2'), "unsupported file format"),
+        (encode_identity(NodeId("my-host"), 1.0), "no valid node ID"),
         (GOOD + b" " * 5000, "larger than 4096 bytes"),
         (b"\xff\xfe" + GOOD, "not JSON"),
     ],
@@ -126,7 +126,7 @@ async def test_a_lost_identity_beside_a_database_is_not_replaced_by_a_new_one(
     data_directory.database.mkdir()
     (data_directory.database / "novacron.db").write_bytes(b"x")
     error = await refused(data_directory, IdentityMissingError)
-    assert "a stranger to its peers" in str(error)
+    assert "already used" in str(error)
     assert "system.node_id" in str(error)
     assert not data_directory.identity.exists()
     assert (await boot(data_directory, ONE)).node_id == ONE

@@ -114,7 +114,7 @@ def test_an_address_of_another_host_is_refused() -> None:
 
 @pytest.mark.parametrize("address", ["300.1.2.3.4.invalid", "a..b", "x" * 300])
 def test_what_is_no_address_is_refused(address: str) -> None:
-    with pytest.raises(AddressInvalidError, match="neither an address nor a name"):
+    with pytest.raises(AddressInvalidError, match="resolvable name"):
         check_ports([Listener("api", address, 0)], MACHINE)
 
 

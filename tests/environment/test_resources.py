@@ -161,11 +161,11 @@ def test_only_who_asks_for_strict_gets_it(
 
 
 async def test_a_shortfall_says_what_narrows_the_host(make: Make) -> None:
-    reasons = {"memory_bytes": "limited by control group /x", "cpus": "affinity leaves 2 of 8"}
+    reasons = {"memory_bytes": "limited by cgroup /x", "cpus": "CPU affinity allows 2 of 8"}
     with pytest.raises(HostBelowMinimumError) as caught:
         await boot_bare(make(enforce="strict", measured=SMALL, reasons=reasons))
-    assert "2 CPUs of 4 (affinity leaves 2 of 8)" in caught.value.why
-    assert "memory (limited by control group /x)" in caught.value.why
+    assert "2 CPUs of 4 (CPU affinity allows 2 of 8)" in caught.value.why
+    assert "memory (limited by cgroup /x)" in caught.value.why
 
 
 async def test_what_cannot_be_found_out_is_told_and_does_not_halt(
@@ -173,9 +173,7 @@ async def test_what_cannot_be_found_out_is_told_and_does_not_halt(
 ) -> None:
     unknown = AMPLE._replace(memory_bytes=None)
     await boot(make(enforce="strict", measured=unknown, reasons={"memory_bytes": "it is dark"}))
-    assert view.said == [
-        "the host's memory could not be found out, and was not checked: it is dark"
-    ]
+    assert view.said == ["cannot determine the host's memory, so it was not checked: it is dark"]
 
 
 async def test_this_very_host_is_measured(make: Make) -> None:
@@ -295,7 +293,7 @@ async def test_a_full_disk_is_logged_when_it_begins_and_when_it_ends(
         await component.health_check(HealthDepth.DEEP)
     begins, ends = caplog.messages
     assert begins.startswith("the disk is full: 99.0 MiB free")
-    assert ends.startswith("the disk has space again: 111.0 MiB free")
+    assert ends.startswith("disk space has recovered: 111.0 MiB free")
 
 
 def put_host(tree: Tree, memory_max: str = "max", cpu_max: str = "max 100000") -> None:
@@ -332,12 +330,12 @@ def test_control_groups_and_affinity_narrow_the_host(
     put_host(tree, str(2 * GIB), "150000 100000")
     found = survey_host(tree.machine, SPACE)
     assert found.measured == Measured(1.5, 2 * GIB, 200 * GIB)
-    assert found.reasons["cpus"] == "limited by the control group's CPU quota"
-    assert found.reasons["memory_bytes"] == "limited by control group /sys/fs/cgroup/node"
+    assert found.reasons["cpus"] == "limited by the cgroup's CPU quota"
+    assert found.reasons["memory_bytes"] == "limited by cgroup /sys/fs/cgroup/node"
     sixteen_cpus(1)
     found = survey_host(tree.machine, SPACE)
     assert found.measured.cpus == 1
-    assert found.reasons["cpus"] == "affinity leaves 1 of 16"
+    assert found.reasons["cpus"] == "CPU affinity allows 1 of 16"
 
 
 def test_a_limit_that_cannot_be_read_leaves_the_figures_unknown_not_too_high(
@@ -346,7 +344,7 @@ def test_a_limit_that_cannot_be_read_leaves_the_figures_unknown_not_too_high(
     put_host(tree, "some")
     found = survey_host(tree.machine, SPACE)
     assert found.measured == Measured(None, None, 200 * GIB)
-    assert "control groups cannot be read" in found.reasons["memory_bytes"]
+    assert "cannot read the cgroup" in found.reasons["memory_bytes"]
 
 
 def test_memory_without_a_total_is_unknown(tree: Tree, sixteen_cpus: Callable[[int], None]) -> None:

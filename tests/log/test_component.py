@@ -112,9 +112,9 @@ async def test_an_unwritable_directory_is_said_and_standard_error_goes_on(
         health = await logger.health_check(HealthDepth.SHALLOW)
     assert len(node.warned) == 1
     assert str(data_directory.log / FILE_NAME) in node.warned[0]
-    assert "standard error alone" in node.warned[0]
+    assert "standard error only" in node.warned[0]
     assert health.state is HealthState.DEGRADED
-    assert "cannot be written" in health.message
+    assert "cannot write" in health.message
     assert "still heard" in capsys.readouterr().err
 
 
@@ -165,7 +165,7 @@ async def test_lost_early_records_are_said_in_the_file(
     found = written(data_directory)
     assert [line["message"] for line in found] == [
         "kept",
-        "early records did not reach the log file",
+        "early log records were dropped before the log file opened",
     ]
     assert found[1]["lost"] == 1
 

@@ -168,9 +168,9 @@ def test_what_nobody_caught_is_logged_without_secrets() -> None:
     assert done.returncode == 1
     found = [json.loads(line) for line in done.stderr.splitlines()]
     assert [item["message"] for item in found] == [
-        "an error in a thread was not caught",
-        "an error could not be raised where it happened",
-        "an error was not caught",
+        "uncaught exception in a thread",
+        "unraisable exception",
+        "uncaught exception",
     ]
     assert found[0]["thread_name"] == "worker"
     assert found[2]["exception"]["type"] == "builtins.RuntimeError"
@@ -184,5 +184,5 @@ def test_ctrl_c_is_no_error_of_the_program() -> None:
     done = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=False
     )
-    assert "an error was not caught" not in done.stderr
+    assert "uncaught exception" not in done.stderr
     assert done.stderr.rstrip().endswith("KeyboardInterrupt")

@@ -101,7 +101,7 @@ def test_arguments_that_do_not_fit_are_said_and_not_raised() -> None:
     for formatter in (JsonFormatter(), PlainFormatter()):
         line = formatter.format(record("%d apples", "many"))
         assert "%d apples" in line
-        assert "do not fit" in line
+        assert "do not match" in line
 
 
 def raised(error: BaseException) -> logging.LogRecord:

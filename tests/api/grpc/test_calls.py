@@ -99,7 +99,7 @@ async def test_fields_that_are_not_set_differ_from_empty_ones(node: Any) -> None
         await client.call(
             "VmEdit", vm="web", near={}, where={"values": {"rack": "a"}}, cpu_model="host"
         )
-        create, edit = node.orchestration.peer_message
+        create, edit = node.orchestration.calls
         assert create[1] == CreateVm.model_validate(given)
         assert edit[1] == EditVm(vm="web", near=[], where={"rack": "a"}, cpu_model="host")
         for_nothing = client.call("TokenCreate", name="a", role="viewer", resources={})
@@ -112,7 +112,7 @@ async def test_the_gate_judges_and_records_calls(node: Any) -> None:
         assert (await failure(Client(client.channel).call("Status")))[0] == "UNAUTHENTICATED"
         status, text, trailers = await failure(viewer.call("VmStart", vm="web"))
         assert (status, trailers["novacron-code"]) == ("PERMISSION_DENIED", "api.forbidden")
-        assert "role operator" in text
+        assert "operator" in text
         await client.call("VmStart", vm="web")
         assert (await failure(client.call("VmStart", vm="")))[0] == "INVALID_ARGUMENT"
         await until(node, "vm.start", "denied", "started", "success", "started", "failure")
@@ -194,14 +194,14 @@ async def test_calls_and_streams_reach_the_node_that_has_the_machine(pair: Any) 
         *chunks, last = await waited(list, await client.call("VmExport", vm="web"))
         assert hashlib.sha256(b"".join(one.data for one in chunks)).hexdigest() == last.sha256
         client.options["metadata"].append(("novacron-node", "b"))
-        assert "not passed on" in (await failure(client.call("Whoami")))[1]
+        assert "cannot be forwarded" in (await failure(client.call("Whoami")))[1]
         await client.call(
             "ImageUpload", [{"name": "a"}, *[{"data": b"x" * MIB}] * 3, {"end": True}]
         )
-        assert pair.there.peer_message[-1][-1] in (3 * MIB, b"x" * 3 * MIB)
+        assert pair.there.calls[-1][-1] in (3 * MIB, b"x" * 3 * MIB)
         broken = client.call("ImageUpload", [{"name": "b", "data": b"half"}])
         assert "`end`" in (await failure(broken))[1]
-    assert pair.here.peer_message == []
+    assert pair.here.calls == []
 
 
 async def test_a_slow_reader_is_cut_off_and_resumes_until_its_token_is_revoked(

@@ -238,4 +238,4 @@ async def test_the_commands_show_each_rows_node_and_name_missing_nodes(
         done = await run("events --cluster --follow --json")
     assert [json.loads(line)["name"] for line in done.out.splitlines()] == ["mail", "web", "db"]
     gone, back = done.err.splitlines()
-    assert ("of b are missing" in gone, back) == (True, "b is no longer missing")
+    assert ("of b are missing" in gone, back) == (True, "b is reachable again")

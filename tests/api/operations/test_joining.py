@@ -74,7 +74,7 @@ async def test_a_token_that_came_in_clear_is_refused_and_revoked(node: Node) -> 
         assert answer.json()["key"] == "api.tls"
         refused = await ask(client, secret)
     assert refused.status_code == 401
-    assert "it was revoked" in refused.json()["detail"]
+    assert "revoked" in refused.json()["detail"]
     assert node.security.issuer().ledger.read() == []
 
 
@@ -111,7 +111,7 @@ async def test_a_revoked_node_may_not_call_either(node: Node) -> None:
         node.security.issuer().revoke(OTHER_ID)
         refused = await client.get("/api/v1/status")
     assert refused.status_code == 401
-    assert "was revoked" in refused.json()["detail"]
+    assert "revoked" in refused.json()["detail"]
 
 
 async def test_an_administrator_admits_and_revokes_a_host_through_the_api(

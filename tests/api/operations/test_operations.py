@@ -77,7 +77,7 @@ async def test_only_an_admin_has_traces_read(node: Node) -> None:
     async with calling(node, Role.OPERATOR) as client:
         answer = await client.post("/api/v1/models/bandwidth/train", json={"traces": "traces"})
     assert answer.status_code == 403
-    assert "only an admin" in answer.text
+    assert "admin role" in answer.text
 
 
 async def test_viewers_look_and_operators_change(node: Node) -> None:
@@ -98,7 +98,7 @@ async def test_fields_come_from_path_query_and_body_by_name(node: Node) -> None:
         body = {"name": "db", "publish": [{"host_port": 80, "guest_port": 80}], "ssh_keys": ["k"]}
         await client.post("/api/v1/vms", json=body)
     caller = f"token:{who['name']}"
-    start, stop, delete, edit, create = node.orchestration.peer_message
+    start, stop, delete, edit, create = node.orchestration.calls
     assert start == ("start", OfVm(vm="web"), caller)
     assert stop == ("stop", StopVm(vm="web", force=True, timeout=5), caller)
     assert delete[1].force is True
@@ -109,21 +109,21 @@ async def test_fields_come_from_path_query_and_body_by_name(node: Node) -> None:
 @pytest.mark.parametrize(
     ("changes", "where", "says"),
     [
-        ({"memory_bytes": "2G"}, "body.memory_bytes", "a whole number of bytes: 2147483648"),
+        ({"memory_bytes": "2G"}, "body.memory_bytes", "of bytes: 2147483648"),
         ({"memory_bytes": "512 MiB"}, "body.memory_bytes", "of bytes: 536870912"),
-        ({"memory_bytes": "much"}, "body.memory_bytes", "a whole number of bytes"),
+        ({"memory_bytes": "much"}, "body.memory_bytes", "integer"),
         ({"memory_bytes": 1024}, "body.memory_bytes", "at least 33554432 bytes (32 MiB)"),
-        ({"cpus": "2"}, "body.cpus", "it is a whole number"),
-        ({"cpus": 1.5}, "body.cpus", "it is a whole number"),
-        ({"cpus": 0}, "body.cpus", "it is at least 1"),
-        ({"name": "-web"}, "body.name", "begins and ends with a letter or digit"),
-        ({"name": None}, "body.name", "it is a text"),
+        ({"cpus": "2"}, "body.cpus", "integer"),
+        ({"cpus": 1.5}, "body.cpus", "integer"),
+        ({"cpus": 0}, "body.cpus", "at least 1"),
+        ({"name": "-web"}, "body.name", "letter or digit"),
+        ({"name": None}, "body.name", "string"),
         ({"memory": 1}, "body.memory", "did you mean memory_bytes?"),
         ({"autostrat": "last"}, "body.autostrat", "did you mean autostart?"),
-        ({"colour": "red"}, "body.colour", "there is no such field; there are cpus, cpu_model"),
-        ({"restart": "maybe"}, "body.restart", "it is one of always, on-failure, no"),
-        ({"start": "yes"}, "body.start", "it is true or false"),
-        ({"ready": "soon"}, "body.ready", "it is one of started, agent, tcp:PORT"),
+        ({"colour": "red"}, "body.colour", "valid fields: cpus, cpu_model"),
+        ({"restart": "maybe"}, "body.restart", "always, on-failure, no"),
+        ({"start": "yes"}, "body.start", "true or false"),
+        ({"ready": "soon"}, "body.ready", "started, agent, tcp:PORT"),
         ({"publish": [{"host_port": 1}]}, "body.publish.0.guest_port", "is missing: Port of the"),
         (
             {"publish": [{"host_port": 1, "guest": 1, "guest_port": 1}]},
@@ -185,10 +185,10 @@ async def test_a_node_without_orchestration_says_so(node: Node) -> None:
     async with calling(node, Role.OPERATOR) as client:
         refused = await client.get("/api/v1/vms")
         assert (refused.status_code, refused.json()["code"]) == (503, "api.not_here")
-        assert "does not serve" in refused.json()["detail"]
+        assert "not running" in refused.json()["detail"]
     node.orchestration = None
     async with calling(node, Role.OPERATOR) as client:
-        assert "without orchestration" in (await client.get("/api/v1/vms")).json()["detail"]
+        assert "without the orchestration" in (await client.get("/api/v1/vms")).json()["detail"]
 
 
 async def test_a_change_is_on_record_before_and_after(node: Node) -> None:

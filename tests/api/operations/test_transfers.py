@@ -36,7 +36,7 @@ def inside(node: Node) -> Path:
 
 def requests(node: Node) -> list[tuple[str, str, TransferOptions, bool]]:
     assert node.dwcp is not None
-    return [told[1] for told in node.dwcp.peer_message if told[0] == "start"]
+    return [told[1] for told in node.dwcp.calls if told[0] == "start"]
 
 
 async def test_an_operator_moves_files_within_the_directories_for_transfers(
@@ -149,7 +149,7 @@ async def test_a_request_that_is_none_is_refused_with_the_place(
         refused = await client.post("/api/v1/transfers", json=request(**changes))
     assert refused.status_code == 422
     assert where in [error["where"] for error in refused.json()["errors"]]
-    assert node.dwcp.peer_message == []
+    assert node.dwcp.calls == []
 
 
 async def test_half_a_character_in_a_path_is_no_incident(node: Node) -> None:
@@ -190,7 +190,7 @@ async def test_every_change_is_audited_under_the_whole_id(node: Node) -> None:
         assert limited.json()["limit_bps"] == 5
         refused = await client.post("/api/v1/transfers/ab54/limit", json={"limit_bps": None})
         assert refused.status_code == 422
-    assert node.dwcp.peer_message == [
+    assert node.dwcp.calls == [
         (action, FULL_ID) for action in ("pause", "resume", "cancel", "limit")
     ]
     ended = [r for r in records(node) if r["action"].startswith("transfer.")]

@@ -175,7 +175,7 @@ async def test_rest_websockets_and_grpc_pass_the_shipped_nginx(
                 assert (cookie.path, cookie.secure) == (f"{PATH_PREFIX}/api/v1", True)
                 url = f"{proxy.url}/api/v1/images/upload?name=a"
                 assert (await client.put(url, content=upload())).status_code == 202
-                assert node.orchestration.peer_message.pop()[-1] in (3 * MIB, b"x" * 3 * MIB)
+                assert node.orchestration.calls.pop()[-1] in (3 * MIB, b"x" * 3 * MIB)
                 foreign = {"origin": "https://127.0.0.1"}
                 assert (await client.post(proxy.url + START, headers=foreign)).status_code == 403
 

@@ -104,7 +104,7 @@ async def test_pages_of_other_sites_cannot_use_the_cookie(node: Node, client) ->
         for stream in ("vms/web/console", "events"):
             opened = await client.get(f"/api/v1/{stream}", headers=cookie | site | upgrade)
             assert opened.status_code == 403
-    assert not node.orchestration.peer_message
+    assert not node.orchestration.calls
     assert await status(client, cookie | {"origin": "http://node"}) == 202
 
 

@@ -122,7 +122,7 @@ async def test_a_port_of_the_guest_can_be_half_closed(node: Node, served: Api) -
         assert [await guest.receive_some(), await guest.receive_some()] == [b"GET /", b""]
         await guest.send_all(b"200")
         assert await stream.get_message() == b"200"
-    assert node.orchestration.peer_message == [("port", 22)]
+    assert node.orchestration.calls == [("port", 22)]
 
 
 async def test_a_port_that_does_not_take_its_input_is_a_failure(node: Node, served: Api) -> None:
@@ -162,7 +162,7 @@ async def test_an_upload_is_answered_with_the_task_that_goes_on(
         with pytest.raises(ConnectionClosed) as closed:
             await stream.get_message()
     assert closed.value.reason.code == 1000
-    [(_, *arguments, received)] = node.orchestration.peer_message
+    [(_, *arguments, received)] = node.orchestration.calls
     assert arguments[0] == "a"
     assert received in (3 * MIB, b"x" * 3 * MIB)
 
@@ -182,7 +182,7 @@ async def test_a_file_can_be_sent_as_a_body_of_any_size(node: Node, served: Api,
             answer = await client.put(url, content=content)
             assert answer.status_code == 202, answer.text
             assert answer.json()["task"]["id"] == TASK_ID
-            received = node.orchestration.peer_message.pop()[-1]
+            received = node.orchestration.calls.pop()[-1]
             assert received in (size, b"x" * size)
         refused = await client.put(f"{url}&kind=tape", content=parts())
         assert refused.status_code == 422
@@ -283,7 +283,7 @@ async def test_an_upload_that_breaks_off_is_a_failure_and_says_why(node: Node, s
         with pytest.raises(ConnectionClosed) as closed:
             await stream.get_message()
     assert closed.value.reason.code == 1011
-    assert "not whole" in closed.value.reason.reason
+    assert "incomplete" in closed.value.reason.reason
     async with opened(node, "/images/upload?name=a") as stream:
         await stream.send_message(b"half")
     await until(node, "image.import", *("started", "failure") * 2)
@@ -306,7 +306,7 @@ async def test_a_stop_ends_streams_at_once_and_says_so(
             with pytest.raises(ConnectionClosed) as closed:
                 await stream.get_message()
             assert closed.value.reason.code == 1001
-            assert "the node stops" in closed.value.reason.reason
+            assert "shutting down" in closed.value.reason.reason
 
 
 @pytest.mark.parametrize("path", [f"/tasks/{TASK_ID}?version=1&wait=20", "/events?wait=20"])

@@ -78,7 +78,7 @@ STOPS_THE_NODE = "stop"
 OPEN_TO_ALL = ("context", "help", "proto", "completion", "config", "hde show")
 _SHARED_OPTIONS = ("config", "data_dir", "token_file", "ca_file")
 _REFUSED = re.compile(
-    r"Traceback|[Pp]ermission|not permitted|may not manage|with sudo|refusing|usage:"
+    r"Traceback|[Pp]ermission|not permitted|not allowed|with sudo|refusing|usage:"
 )
 
 

@@ -62,9 +62,9 @@ def test_nodes_are_shown_with_what_is_to_be_known_of_them(
     assert "this node, cordoned" in a
     assert b.split()[1:10] == ["unknown", *["1", "of", "2"], *["1", "of", "2"], "4.0", "GiB"]
     assert "older release" in c
-    assert cordoned == "a takes no new machines: new disks"
+    assert cordoned == "a is cordoned: new disks"
     assert unknown == (f"b is unknown: it last answered {format_time(1.7e9)}; seen by c, not by a")
-    assert taken.endswith("nobody sees it; of its machines run elsewhere now: db (c), web (a)")
+    assert taken.endswith("no peer sees it; VMs now running on other nodes: db (c), web (a)")
     assert doubtful.endswith("if it is off for good: novacron node remove e")
 
 
@@ -83,7 +83,7 @@ def test_a_cordon_ends_when_it_is_told_to_and_any_node_can_be_named(
 ) -> None:
     rest.by_path["/api/v1/nodes/b/node/cordon"] = (200, {})
     status, out, _ = run("node", "cordon", "b", "--reason", "disks", "--until", "2h", *at(node))
-    assert (status, out[:36]) == (0, "no new virtual machines come to b; t")
+    assert (status, out.startswith("b is cordoned until ")) == (0, True)
     [(path, body)] = rest.posted
     assert path == "/api/v1/nodes/b/node/cordon"
     assert body["reason"] == "disks"

@@ -83,16 +83,16 @@ def test_an_empty_database_is_migrated_and_claimed_for_the_cluster(node: Shared)
     assert found["server"]["version"].split(".")[0].isdigit()
     assert found["server"]["connections"] >= 1
     assert found["nodes"] == 0
-    assert "There are no backups" in node.run("database", "status")
-    assert "The schema is the newest" in node.run("database", "migrate")
+    assert "No backups" in node.run("database", "status")
+    assert "up to date" in node.run("database", "migrate")
     assert node.actions().count("database.migrate") == 1
 
 
 def test_a_server_that_is_away_is_unusable_and_named(node: Shared) -> None:
     node.config.write_text(node.config.read_text().replace(str(node.server.port), "1"))
     found = node.json("database", "status", fails=1)
-    assert "PostgreSQL at 127.0.0.1:1 is away" in found["fault"]
-    assert "is away" in node.run("database", "backup", "x", fails=1)
+    assert "PostgreSQL at 127.0.0.1:1 is unavailable" in found["fault"]
+    assert "is unavailable" in node.run("database", "backup", "x", fails=1)
 
 
 def test_a_certificate_for_another_name_is_named(made: Shared, tmp_path: Path) -> None:
@@ -114,7 +114,7 @@ def test_a_wrong_password_is_named_and_not_shown(made: Shared, tmp_path: Path) -
     shown = made.run(
         "database", "backup", "x", "--set", f"database.postgresql.password=file:{wrong}", fails=1
     )
-    assert "does not let novacron in" in shown
+    assert "rejected the login of novacron" in shown
     assert "a wrong password" not in shown
 
 
@@ -124,7 +124,7 @@ def test_a_backup_is_made_checked_and_restored(made: Shared, tmp_path: Path) -> 
     assert (backup["engine"], backup["rows"]) == ("postgresql", 2)
     assert made.json("database", "verify", str(file))["ok"]
     made.sql("DELETE FROM node_registration; INSERT INTO node_heartbeat VALUES ('new', 'b', 1)")
-    assert "nobody to ask" in made.run("database", "restore", str(file), fails=1)
+    assert "--yes" in made.run("database", "restore", str(file), fails=1)
     done = made.json("database", "restore", str(file), "--yes")
     assert made.registered() == ["n1", "n2"]
     assert made.sql("SELECT count(*) FROM node_heartbeat") == "0"
@@ -174,7 +174,7 @@ def test_a_sqlite_database_is_copied_and_becomes_the_clusters(node: Shared) -> N
     )
     before = node.path.read_bytes()
     shown = node.run("database", "copy", "--from", "sqlite:", "--to", "postgresql")
-    assert "Counts and checksums are the same" in shown
+    assert "checksums match" in shown
     assert node.sql("SELECT count(*), sum(started) FROM node_registration") == "3000|4501500"
     (authority,) = node.security.certificates.authority_hashes()
     assert node.json("database", "status")["owner"] == f"cluster {authority}"
@@ -284,7 +284,7 @@ def test_the_status_answers_also_where_nothing_can_be_asked(made: Shared, tmp_pa
     made.json("database", "backup")
     for changed, said in (
         ({"password": f"file:{tmp_path}/gone"}, "cannot read the secret file"),
-        ({"password": None, "hosts": ["db..example:5432"]}, "its name cannot be one of a host"),
+        ({"password": None, "hosts": ["db..example:5432"]}, "invalid host name"),
         ({"hosts": ["/nowhere"]}, "No such file or directory"),
     ):
         document = json.loads(made.config.read_text())
@@ -300,7 +300,7 @@ def test_a_database_without_a_schema_is_no_defect(node: Shared) -> None:
     node.sql("DROP SCHEMA public")
     shown = node.run("database", "migrate", fails=1)
     assert "CREATE SCHEMA" in shown
-    assert "defect" not in shown
+    assert "a bug" not in shown
 
 
 def test_another_nodes_file_is_copied_only_if_told_so(node: Shared) -> None:
@@ -321,7 +321,7 @@ def test_verify_names_everything_that_was_changed_by_hand(made: Shared) -> None:
         "ALTER TABLE node_registration ADD CONSTRAINT fit CHECK (started > 9) NOT VALID"
     )
     found = "\n".join(f["what"] for f in made.json("database", "verify", fails=1)["findings"])
-    assert "has column notes.x, which is not NovaCron's" in found
+    assert "unexpected column notes.x" in found
     assert "index fast" in found
     assert "column node_heartbeat.more" in found
     assert "no key of node_registration" in found
@@ -367,7 +367,7 @@ def test_a_full_disk_leaves_neither_a_backup_nor_a_change(made: Shared, tmp_path
     disk.mkdir(exist_ok=True)
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256k", "tmpfs", str(disk)], check=True)
     try:
-        assert "no space is left" in made.run("database", "backup", fails=1)
+        assert "file system is full" in made.run("database", "backup", fails=1)
         shown = made.run("database", "restore", str(tmp_path / "b"), "--yes", fails=1)
         assert "--discard" in shown
         assert list(disk.iterdir()) == []

@@ -61,7 +61,7 @@ def test_status_shows_what_the_database_is(node: Booted) -> None:
     assert found["node"] is None
     shown = node.run("database", "status")
     assert "node_registration  2" in shown
-    assert "There are no backups" in shown
+    assert "No backups" in shown
     with running(node):
         assert node.json("database", "status")["node"] == f"pid {os.getpid()}"
 
@@ -88,7 +88,7 @@ def test_a_damaged_database_is_unusable_and_verify_says_why(node: Booted) -> Non
     database(node).write_bytes(b"not a database at all")
     status = node.json("database", "status", fails=1)
     assert status["state"] == "unusable"
-    assert "cut short" in status["fault"]
+    assert "truncated" in status["fault"]
 
 
 def test_verify_finds_nothing_wrong_also_beside_a_running_node(node: Booted) -> None:
@@ -96,7 +96,7 @@ def test_verify_finds_nothing_wrong_also_beside_a_running_node(node: Booted) -> 
         raw.execute("INSERT INTO node_registration VALUES ('n3', 'b', '{}', 1.5, NULL)")
         raw.commit()
         assert node.json("database", "verify")["ok"]
-        assert "nothing is wrong" in node.run("database", "verify", "--quick")
+        assert "no problems found" in node.run("database", "verify", "--quick")
 
 
 def test_verify_finds_a_schema_changed_by_hand(node: Booted) -> None:
@@ -107,7 +107,7 @@ def test_verify_finds_a_schema_changed_by_hand(node: Booted) -> None:
         "ALTER TABLE node_heartbeat ADD COLUMN more TEXT",
     )
     found = [f["what"] for f in node.json("database", "verify", fails=1)["findings"]]
-    assert any("table notes, which is not NovaCron's" in what for what in found)
+    assert any("unexpected table notes" in what for what in found)
     assert any("index fast" in what for what in found)
     assert any("table node_heartbeat is not defined as" in what for what in found)
 
@@ -148,12 +148,12 @@ def test_a_backup_without_a_name_lies_among_the_others(node: Booted) -> None:
 def test_a_backup_never_replaces_a_file(node: Booted, tmp_path: Path) -> None:
     file = tmp_path / "there"
     file.write_text("precious")
-    assert "never replaced" in node.run("database", "backup", str(file), fails=1)
+    assert "the file exists" in node.run("database", "backup", str(file), fails=1)
     assert file.read_text() == "precious"
 
 
 def test_a_directory_is_called_one(node: Booted, tmp_path: Path) -> None:
-    assert "that is a directory" in node.run("database", "backup", str(tmp_path), fails=1)
+    assert "is a directory" in node.run("database", "backup", str(tmp_path), fails=1)
 
 
 @pytest.mark.root("mounts a file system")
@@ -169,7 +169,7 @@ def test_a_full_disk_leaves_no_backup_and_says_so(node: Booted, tmp_path: Path) 
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256k", "tmpfs", str(disk)], check=True)
     try:
         shown = node.run("database", "backup", str(disk / "node.ncb"), fails=1)
-        assert "no space is left" in shown
+        assert "file system is full" in shown
         assert list(disk.iterdir()) == []
         assert os.statvfs(disk).f_bavail == os.statvfs(disk).f_blocks
     finally:
@@ -180,7 +180,7 @@ def test_a_restoration_is_refused_while_the_node_runs(node: Booted, tmp_path: Pa
     node.run("database", "backup", str(tmp_path / "b"))
     with running(node):
         shown = node.run("database", "restore", str(tmp_path / "b"), "--yes", "--force", fails=1)
-    assert "while a node runs on it" in shown
+    assert "a node is using it" in shown
     assert f"pid {os.getpid()}" in shown
 
 
@@ -190,7 +190,7 @@ def test_a_restoration_asks_before_it_replaces(
     node.run("database", "backup", str(tmp_path / "b"))
     change(database(node), "DELETE FROM node_registration WHERE node_id = 'n1'")
     shown = node.run("database", "restore", str(tmp_path / "b"), fails=1)
-    assert "nobody to ask" in shown
+    assert "no confirmation prompt" in shown
     assert "1 rows" in shown
     assert registered(node) == ["n2"]
     assert "database.restore" not in node.actions()
@@ -206,7 +206,7 @@ def test_a_restoration_asks_before_it_replaces(
             return self.answer
 
     monkeypatch.setattr("sys.stdin", Terminal("n\n"))
-    assert "left as it is" in node.run("database", "restore", str(tmp_path / "b"), fails=1)
+    assert "not replaced" in node.run("database", "restore", str(tmp_path / "b"), fails=1)
     assert registered(node) == ["n2"]
 
 
@@ -283,7 +283,7 @@ def test_a_pipe_is_no_backup_and_is_not_waited_for(
 ) -> None:
     os.mkfifo(tmp_path / "pipe")
     shown = node.run("database", *action, str(tmp_path / "pipe"), fails=1)
-    assert "no regular file" in shown
+    assert "not a regular file" in shown
 
 
 def test_a_plain_copy_of_the_file_is_restored_too(node: Booted, tmp_path: Path) -> None:
@@ -303,7 +303,7 @@ def test_a_damaged_database_is_kept_whole_and_replaced(node: Booted, tmp_path: P
     node.run("database", "backup", str(tmp_path / "b"))
     database(node).write_bytes(b"ruined")
     done = node.json("database", "restore", str(tmp_path / "b"), "--yes")
-    assert "cut short" in done["replaced"]["fault"]
+    assert "truncated" in done["replaced"]["fault"]
     assert (Path(done["kept"]) / "novacron.db").read_bytes() == b"ruined"
     assert registered(node) == ["n1", "n2"]
 
@@ -311,7 +311,7 @@ def test_a_damaged_database_is_kept_whole_and_replaced(node: Booted, tmp_path: P
 def test_a_restoration_where_nothing_is_needs_no_yes(node: Booted, tmp_path: Path) -> None:
     node.run("database", "backup", str(tmp_path / "b"))
     database(node).unlink()
-    assert "read back and compared" in node.run("database", "restore", str(tmp_path / "b"))
+    assert "Wrote and verified" in node.run("database", "restore", str(tmp_path / "b"))
     assert registered(node) == ["n1", "n2"]
 
 
@@ -332,7 +332,7 @@ def test_a_pending_migration_is_shown_and_run_with_a_copy_made_before(
     assert f"{second} one more" in shown
     assert rows(database(node), "SELECT name FROM sqlite_schema WHERE name = 'second'") == []
     with running(node):
-        assert "while a node runs" in node.run("database", "migrate", fails=1)
+        assert "a node is using it" in node.run("database", "migrate", fails=1)
     done = node.json("database", "migrate")
     assert done["to"] == second
     assert rows(database(node), "SELECT id FROM second") == [(7,)]
@@ -360,7 +360,7 @@ def test_a_full_disk_stops_a_restoration_and_changes_nothing(node: Booted, tmp_p
         node.run("database", "restore", str(tmp_path / "small"), *there)
         before = (disk / "novacron.db").read_bytes()
         shown = node.run("database", "restore", str(tmp_path / "large"), "--yes", *there, fails=1)
-        assert "no space is left" in shown
+        assert "no space left" in shown
         assert (disk / "novacron.db").read_bytes() == before
         assert list(disk.glob(".*")) == []
         assert node.json("database", "verify", *there)["ok"]

@@ -27,7 +27,7 @@ def indexed(node: Booted, tenant: str, *, whole: bool = True) -> BlockIndex:
 
 
 def test_what_is_indexed_is_shown_by_tenant(node: Booted) -> None:
-    assert node.run("hde", "index", "show").strip() == "nothing is indexed"
+    assert node.run("hde", "index", "show").strip() == "the index is empty"
     for tenant in ("acme", "other"):
         indexed(node, tenant).close()
     lines = [line.split() for line in node.run("hde", "index", "show").splitlines()]
@@ -69,4 +69,4 @@ def test_an_index_that_cannot_be_used_is_told_with_what_to_do(node: Booted) -> N
     index._connection.commit()
     index.close()
     assert path.exists()
-    assert "stop the node and delete them" in node.run("hde", "index", "clear", fails=1)
+    assert "stop the node and delete" in node.run("hde", "index", "clear", fails=1)

@@ -29,14 +29,14 @@ def test_each_way_is_a_row_and_they_add_up() -> None:
     assert "zeros 10 10.0 MiB 0 B -" in rows
     assert "zstd 20 20.0 MiB 5.0 MiB 4.0:1" in rows
     assert "in all 31 31.0 MiB 6.0 MiB 3.5:1" in rows
-    assert "as differences 2 2.0 MiB 16.0 KiB 128:1" in rows
+    assert "delta 2 2.0 MiB 16.0 KiB 128:1" in rows
     assert not any(row.startswith("lz4") for row in rows)
 
 
 def test_what_was_refused_what_the_cpu_was_and_why_the_codec_changed_is_said() -> None:
     text = format_encoding(REPORT.as_json())
-    assert "3 chunks were sent whole: the receiver held something else" in text
-    assert "4 chunks were sent as they are: the CPU for encoding was used up [dwcp.hde.cpu]" in text
+    assert "3 chunks were sent in full: the receiver's base did not match" in text
+    assert "4 chunks were sent raw: the encoding CPU budget was exhausted [dwcp.hde.cpu]" in text
     assert "CPU: 1.3 s (read 50 ms, encode 1.2 s)" in text
     assert f"raw to zstd 1: {WHY} (link 12.0 MiB/s, a thread encodes 300 MiB/s, 4.0:1)" in text
 
@@ -54,7 +54,7 @@ def test_the_last_decisions_are_shown() -> None:
 def test_nothing_but_zeros_has_no_ratio_and_nothing_at_all_no_table() -> None:
     zeros = format_encoding(CodingReport(zero=Coded(1, MIB, 0)).as_json())
     assert "in all    1       1.0 MiB  0 B          -" in zeros
-    assert format_encoding(EMPTY_REPORT.as_json()) == "encoding: nothing was encoded yet"
+    assert format_encoding(EMPTY_REPORT.as_json()) == "encoding: no data yet"
 
 
 def test_what_another_node_says_cannot_steer_a_terminal() -> None:

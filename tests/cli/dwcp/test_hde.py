@@ -46,7 +46,7 @@ def test_a_dictionary_that_cannot_be_used_is_named_with_what_to_do(
     path.write_bytes(next(shipped_paths()).read_bytes()[: HEADER.size + 10])
     status, out, _ = run("hde", "show", "--set", f"dwcp.hde.dictionary={path}")
     assert status == 1
-    assert f"not used: cannot use the dictionary {path} for messages: it was cut short" in out
+    assert f"not used: cannot use the message dictionary {path}: " in out
     status, out, _ = run("hde", "show", "--json", "--set", f"dwcp.hde.dictionary={path}")
     assert status == 1
     found = json.loads(out)
@@ -85,7 +85,7 @@ def test_a_dictionary_is_trained_and_says_what_it_gains(
     assert made.retrained
     assert len(made.content) == 4096
     assert f"dictionary {made.id} of 4096 bytes" in out
-    assert "messages that it was not made from" in out
+    assert "held-out messages" in out
     assert output.stat().st_mode & 0o777 == 0o600
     _, out, _ = run(*arguments, "--json")
     found = json.loads(out)
@@ -123,7 +123,7 @@ def test_messages_that_the_node_kept_are_trained_from(
     arguments += ("--data-dir", str(node.root))
     status, _, err = run(*arguments)
     assert status == 1
-    assert "the node has kept none" in err
+    assert "recorded none" in err
     assert "dwcp.hde.keep_messages" in err
     write(node.root / "dwcp" / "messages")
     assert run(*arguments)[0] == 0

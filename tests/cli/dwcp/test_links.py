@@ -14,4 +14,4 @@ def test_links_with_and_without_a_band_and_who_shares_them(run, node, rest):
     status, out, _ = run("links", *at(node))
     assert status == 0
     assert "5.0 MiB/s  4.0 to 6.0 MiB/s" in out
-    assert "move of web  1.0 KiB/s  2.0 KiB/s" in out
+    assert "migration of web  1.0 KiB/s  2.0 KiB/s" in out

@@ -165,7 +165,7 @@ def test_what_was_left_out_is_a_failure_that_is_said(
     status, out, err = run("send", "-r", "/b", "n:", *(["--quiet"] * quiet), *at(node))
     assert status == 1
     assert bool(out) != quiet
-    assert "not everything was sent: 3 left out" in err
+    assert "3 skipped" in err
     assert "b/closed: Permission denied" in err
     assert "and 2 more" in err
     status, out, err = run("send", "-r", "/b", "n:", "--json", *at(node))
@@ -198,10 +198,10 @@ def test_a_refusal_is_passed_on(run: Run, node: DataDirectory, rest: Answers) ->
 @pytest.mark.parametrize(
     ("arguments", "words"),
     [
-        (("send", "a", "b"), "it is not NODE:PATH"),
-        (("receive", "a", "b"), "it is not NODE:PATH"),
+        (("send", "a", "b"), "expected NODE:PATH"),
+        (("receive", "a", "b"), "expected NODE:PATH"),
         (("receive", "n:a", "m:b", "c"), "several nodes"),
-        (("send", "", "n:b"), "empty path"),
+        (("send", "", "n:b"), "path is empty"),
     ],
 )
 def test_arguments_without_sense_are_refused_before_the_node_is_asked(
@@ -232,9 +232,9 @@ def test_a_node_that_restarts_is_waited_for(run: Run, node: DataDirectory, rest:
     )
     status, out, err = run("send", "/a", "n:b", *at(node))
     assert status == 0
-    assert "hung up" in err
+    assert "closed the connection" in err
     assert "waiting up to 120 s" in err
-    assert err.count("the node is back") == 1
+    assert err.count("reconnected") == 1
     assert out.startswith("sent 2 files")
 
 
@@ -259,7 +259,7 @@ def test_a_node_that_comes_back_elsewhere_is_found(
     rest.in_turn[VIEW] = Restarting(rest.in_turn[VIEW])
     status, _, err = run("send", "/a", "n:b", *at(node))
     assert status == 0
-    assert "the node is back" in err
+    assert "reconnected" in err
 
 
 def test_a_node_that_stays_away_is_given_up_on(
@@ -269,7 +269,7 @@ def test_a_node_that_stays_away_is_given_up_on(
     starting(rest, (200, HANG_UP))
     status, _, err = run("send", "/a", "n:b", *at(node))
     assert status == 1
-    assert "hung up" in err
+    assert "closed the connection" in err
 
 
 def test_a_transfer_the_node_forgot_is_an_error_at_once(
@@ -325,7 +325,7 @@ def test_ctrl_c_says_when_the_transfer_could_not_be_cancelled(
     err = interrupted(process, rest)
     assert process.returncode == 130
     assert "the audit log cannot be written" in err
-    assert f"transfer {ID} may still be under way" in err
+    assert f"transfer {ID} may still be running" in err
 
 
 def test_ctrl_c_leaves_what_is_only_watched(node: DataDirectory, rest: Answers) -> None:

@@ -61,7 +61,7 @@ def test_without_an_action_they_are_listed(run: Run, node: DataDirectory, rest: 
 def test_no_transfers_is_a_sentence(run: Run, node: DataDirectory, rest: Answers) -> None:
     rest.by_path[ACTIVE] = listed()
     assert run("transfers", "list", "--active", *at(node)) == (0, "no transfers\n", "")
-    assert run("transfers", "watch", *at(node)) == (0, "no transfers under way\n", "")
+    assert run("transfers", "watch", *at(node)) == (0, "no active transfers\n", "")
 
 
 def test_help_is_not_taken_for_an_option_of_the_list(run: Run) -> None:
@@ -186,8 +186,8 @@ def test_dwcp_says_wanted_got_and_why_and_lists_links_and_streams(
     ]
     _, out, _ = run("dwcp", "--streams", *at(node))
     assert "7669cb21: version 3 over tcp, encrypted, 1 stream" in out
-    assert "  sent 1.0 GiB, received 0 B, sent twice 0 B" in out
-    assert "  reduced: the other node takes 16 streams" in out
+    assert "  sent 1.0 GiB, received 0 B, resent 0 B" in out
+    assert "  degraded: the other node takes 16 streams" in out
     assert "no RDMA:" not in out
     assert out.splitlines()[-1].split()[:5] == ["1", "open", "tcp", "1.5", "ms"]
     assert json.loads(run("dwcp", "--json", *at(node))[1]) == answer

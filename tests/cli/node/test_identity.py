@@ -54,8 +54,8 @@ def test_a_copy_becomes_a_node_of_its_own_that_boots(copy: Booted) -> None:
 
 def test_the_configured_id_is_taken_unless_it_is_the_original_s(copy: Booted) -> None:
     told = copy.run("identity", "new", "--set", f"system.node_id={NODE_ID}", fails=1)
-    assert "the configuration asks for node" in told
+    assert "the configuration specifies node" in told
     assert owner(copy.directory) == NODE_ID
     said = copy.run("identity", "new", "--set", f"system.node_id={OTHER_ID}")
-    assert f"This node is {OTHER_ID} from now on" in said
+    assert f"id is now {OTHER_ID}" in said
     assert owner(copy.directory) == OTHER_ID

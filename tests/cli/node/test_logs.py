@@ -122,8 +122,8 @@ def test_no_log_is_said_with_where_it_may_be(run: Run, data_directory: DataDirec
 
 
 def test_a_wrong_time_or_number_is_refused(run: Run) -> None:
-    assert "write 10m, 2h" in run("logs", "--since", "soon")[2]
-    assert "write 50, or all" in run("logs", "-n", "x")[2]
+    assert "10m, 2h" in run("logs", "--since", "soon")[2]
+    assert "invalid line count" in run("logs", "-n", "x")[2]
 
 
 def test_new_lines_are_followed_through_rotations(data_directory: DataDirectory) -> None:

@@ -29,24 +29,24 @@ def test_a_node_says_what_it_reloaded_and_is_gone_when_stop_returns(
     at = ("--data-dir", str(data))
     with NodeProcess(data, "--config", str(file)) as node:
         node.wait_ready()
-        assert run("reload", *at) == (0, "Nothing has changed.\n", "")
+        assert run("reload", *at) == (0, "No changes.\n", "")
         file.write_text("system: {log_level: debug}\n")
         assert run("reload", *at) == (0, "Applied: system.log_level.\n", "")
         file.write_text("system: {log_level: debug}\ncache: {ttl: 77}\n")
         status, out, _ = run("reload", "--json", *at)
         assert status == 1
         assert json.loads(out)["refused"] == ["cache.ttl"]
-        assert run("reload", *at)[1].startswith("Needs a restart, and stays as it was: cache.ttl")
+        assert run("reload", *at)[1].startswith("Not applied, restart required: cache.ttl")
         given = (*at, "--config", str(file))
         explained = json.loads(run("config", "explain", "cache.ttl", "--json", *given)[1])
         assert (explained["value"], explained["in_force"]) == (77, 300)
-        assert "in force" not in run("config", "explain", "system.log_level", *given)[1]
+        assert "in the running node" not in run("config", "explain", "system.log_level", *given)[1]
         assert "cache.ttl = 300" in run("config", "show", *given)[2]
         assert "cache.ttl" in str(json.loads(run("status", "--json", *at)[1])["warnings"])
         file.write_text("system: {log_level: debug}\nsecurity: {master_key: 'env:UNSET'}\n")
         status, out, _ = run("reload", *at)
         assert (status, len(out.splitlines())) == (1, 1)
-        assert out.startswith("Failed, and stays as it was: security.master_key")
+        assert out.startswith("Failed to apply: security.master_key")
         file.write_text("system: {log_levle: debug}\n")
         status, out, err = run("reload", *at)
         assert (status, out) == (1, "")
@@ -97,7 +97,7 @@ def test_a_stop_that_takes_too_long_is_said_and_no_second_signal_forces_it(
         for _ in range(2):
             status, out, err = run("stop", "--timeout", "1s", *at)
             assert (status, out) == (1, "")
-            assert "has not stopped within 1 s" in err
+            assert "did not stop within 1 s" in err
             assert "--force" in err
         assert run("stop", "--force", *at)[0] == 0
         assert node.wait(60) == 0

@@ -136,7 +136,7 @@ def test_environment_shows_the_facts(run: Run, node: DataDirectory, rest: Answer
 
 def test_peers_are_a_table_or_a_sentence(run: Run, node: DataDirectory, rest: Answers) -> None:
     rest.by_path["/api/v1/peers"] = (200, {"peers": [], "seeds": []})
-    assert run("peers", *at(node))[1] == "no sessions with other nodes\n"
+    assert run("peers", *at(node))[1] == "no connected peers\n"
     rest.by_path["/api/v1/peers"] = (200, {"peers": [{"node_id": "n", "rtt": 0.001}], "seeds": []})
     assert run("peers", *at(node))[1].splitlines()[0].split() == ["NODE", "ID", "RTT"]
 
@@ -179,7 +179,7 @@ def test_a_file_left_by_a_dead_node_is_recognised(run: Run, node: DataDirectory)
     dead = subprocess.Popen([sys.executable, "-c", ""])
     dead.wait(60)
     write_node(node, dead.pid, "127.0.0.1:1")
-    assert f"left behind by process {dead.pid}" in fails(run, *at(node))
+    assert f"stale: process {dead.pid}" in fails(run, *at(node))
 
 
 def test_the_token_is_not_shown_to_another_users_process_that_has_the_nodes_number(
@@ -192,7 +192,7 @@ def test_the_token_is_not_shown_to_another_users_process_that_has_the_nodes_numb
         patch.setattr(
             client, "_owner_uid", lambda path: 4711 if "proc" in str(path) else real(path)
         )
-        assert f"left behind by process {os.getpid()}" in fails(run, *at(node))
+        assert f"stale: process {os.getpid()}" in fails(run, *at(node))
     assert rest.asked == []
 
 
@@ -272,7 +272,7 @@ def test_a_silent_node_is_given_up_on(
     monkeypatch.setattr("novacron.cli.client.TIMEOUT_SECONDS", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         write_node(node, os.getpid(), f"127.0.0.1:{listener.getsockname()[1]}")
-        assert "does not answer" in fails(run, *at(node))
+        assert "not responding" in fails(run, *at(node))
 
 
 def test_a_node_that_hangs_up_may_speak_tls_only(
@@ -283,7 +283,7 @@ def test_a_node_that_hangs_up_may_speak_tls_only(
 
     monkeypatch.setattr(http.client.HTTPConnection, "getresponse", hang_up)
     err = fails(run, *at(node))
-    assert "speaks TLS only" in err
+    assert "may require TLS" in err
     assert "--address https://" in err
     assert "key: api.tls" in err
 
@@ -292,20 +292,18 @@ def test_plain_http_behind_https_is_explained(
     run: Run, node: DataDirectory, rest: Answers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node.pki.mkdir()
-    assert "cannot use the authority's certificate" in fails(
+    assert "cannot load the CA certificate" in fails(
         run, *at(node), "--address", f"https://{rest.address}"
     )
     monkeypatch.setattr("ssl.SSLContext.load_verify_locations", lambda *args, **kwargs: None)
-    assert "cannot make a TLS connection" in fails(
-        run, *at(node), "--address", f"https://{rest.address}"
-    )
+    assert "TLS connection" in fails(run, *at(node), "--address", f"https://{rest.address}")
 
 
 @pytest.mark.parametrize(
     "address", ["::1", ":1", "a:b", "a:99999", "http://", "ftp://a", "a b:1", "[::1", "a/?b"]
 )
 def test_an_address_that_is_none_is_refused(run: Run, node: DataDirectory, address: str) -> None:
-    assert "it is not HOST:PORT" in fails(run, *at(node), "--address", address)
+    assert "expected HOST:PORT" in fails(run, *at(node), "--address", address)
 
 
 @pytest.mark.parametrize("content", [None, b"", b"\xff\xff", b"two\nlines"])

@@ -53,22 +53,22 @@ def test_a_token_is_judged_by_its_role_and_its_resources(node: Booted) -> None:
         return node.run(*arguments, fails=fails)
 
     assert check("tenant:acme", "directory:/srv/acme/a.img").startswith("Allowed")
-    assert "which tenant:other is not among" in check(
+    assert "does not include tenant:other" in check(
         "tenant:other", "directory:/srv/acme/a", fails=1
     )
-    assert "directory:/etc is not among" in check(
+    assert "does not include directory:/etc" in check(
         "tenant:acme", "directory:/srv/acme/../../etc", fails=1
     )
     node.run("token", "revoke", made["id"])
-    assert "it is revoked" in check("tenant:acme", fails=1)
+    assert "is revoked" in check("tenant:acme", fails=1)
 
 
 @pytest.mark.parametrize(
     ("arguments", "why"),
     [
-        (["fly.away", "--role", "admin"], "no rule speaks of it"),
-        (["status.read", "--token", "0123456789abcdef"], "none of this node's has this id"),
-        (["transfer.start", "--role", "admin", "--resource", "acme"], "is no resource"),
+        (["fly.away", "--role", "admin"], "unknown action"),
+        (["status.read", "--token", "0123456789abcdef"], "token 0123456789abcdef not found"),
+        (["transfer.start", "--role", "admin", "--resource", "acme"], "invalid resource"),
     ],
 )
 def test_what_cannot_be_asked_is_refused_with_what_to_do(
@@ -79,5 +79,5 @@ def test_what_cannot_be_asked_is_refused_with_what_to_do(
 
 def test_a_token_narrowed_to_nonsense_is_not_made(node: Booted) -> None:
     shown = node.run("token", "create", "x", "--role", "viewer", "--resource", "acme", fails=1)
-    assert "names no kind of resource" in shown
+    assert "unknown resource kind" in shown
     assert len(node.json("token", "list")["tokens"]) == 1

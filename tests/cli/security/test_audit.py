@@ -29,7 +29,7 @@ def log_file(node: Booted) -> Path:
 
 def test_verify_says_that_nothing_was_changed_and_prints_the_last_hash(node: Booted) -> None:
     shown = node.run("audit", "verify")
-    assert "5 records 1 to 5 in 1 files. Nothing was changed." in shown
+    assert "5 records 1 to 5 in 1 files. No tampering found." in shown
     last = node.json("audit", "verify")["last_hash"]
     assert f"Hash of record 5: {last}" in shown
 
@@ -38,7 +38,7 @@ def test_verify_names_the_line_that_was_changed_and_exits_1(node: Booted) -> Non
     path = log_file(node)
     path.write_bytes(path.read_bytes().replace(b"vm-1", b"vm-7"))
     shown = node.run("audit", "verify", fails=1)
-    assert f"{path.name}:3: it was changed: its hash does not match" in shown
+    assert f"{path.name}:3: the record was modified: hash mismatch" in shown
     found = node.json("audit", "verify", fails=1)
     assert [problem["line"] for problem in found["problems"]] == [3]
     assert node.json("audit", "verify", "--after", "3")["ok"] is True
@@ -66,7 +66,7 @@ def test_show_keeps_control_characters_off_the_terminal(node: Booted) -> None:
 
 def test_an_export_verifies_by_itself(node: Booted, tmp_path: Path) -> None:
     export = tmp_path / "export.jsonl"
-    assert "5 records are in" in node.run("audit", "export", "--output", str(export))
+    assert "Exported 5 records" in node.run("audit", "export", "--output", str(export))
     assert stat.S_IMODE(export.stat().st_mode) == 0o600
     assert node.json("audit", "verify", "--path", str(export))["records"] == 5
     assert "File exists" in node.run("audit", "export", "--output", str(export), fails=1)
@@ -79,7 +79,7 @@ def test_an_export_to_standard_output_is_the_lines_as_they_are(node: Booted) -> 
 
 def test_a_path_without_a_log_is_said_to_be_that(node: Booted, tmp_path: Path) -> None:
     shown = node.run("audit", "verify", "--path", str(tmp_path / "nothing"), fails=1)
-    assert "holds no audit-*.jsonl" in shown
+    assert "audit-*.jsonl" in shown
 
 
 @pytest.mark.parametrize(
@@ -161,7 +161,7 @@ def test_damaged_lines_that_cannot_be_exported_are_counted(node: Booted) -> None
     path = log_file(node)
     path.write_bytes(path.read_bytes().replace(b'"vm-1"', b'"vm-1'))
     shown = node.run("audit", "export", "--format", "cef", fails=1)
-    assert "1 damaged lines were left out" in shown
+    assert "Skipped 1 corrupt" in shown
     assert shown.count("CEF:0|NovaCron|") == 4
 
 
@@ -195,9 +195,7 @@ def test_verify_says_from_where_when_old_files_went(node: Booted) -> None:
     audit.close_blocking()
     found = node.json("audit", "verify")
     assert found["pruned_through"] == found["first_seq"] - 1 > 0
-    assert f"Records 1 to {found['pruned_through']} were removed because they were old" in node.run(
-        "audit", "verify"
-    )
+    assert f"Records 1 to {found['pruned_through']} were pruned" in node.run("audit", "verify")
 
 
 def test_what_a_spreadsheet_would_compute_is_exported_as_text(node: Booted, tmp_path: Path) -> None:

@@ -57,9 +57,9 @@ def listed(tmp_path: Path) -> Callable[..., str]:
 def test_the_running_node_is_asked_for_its_own_anchors(node: Booted, rest: Answers) -> None:
     rest.by_path[ASKED] = answer(anchor(node, 3))
     shown = node.run("audit", "verify", "--anchors")
-    assert "Nothing was changed" in shown
-    assert "1 anchor fits, the newest of record 3, made at 2027-03-01T08:15:30" in shown
-    assert "The records from 4 on are not anchored yet" in shown
+    assert "No tampering found" in shown
+    assert "1 anchor matches; the latest is record 3, saved at 2027-03-01T08:15:30" in shown
+    assert "from 4 on are not anchored" in shown
     document = node.json("audit", "verify", "--anchors")
     assert document["anchors"]["newest_fitting"]["seq"] == 3
 
@@ -76,9 +76,9 @@ def test_a_rewritten_chain_fails_with_the_anchor_its_time_and_what_that_means(
     rest.by_path[ASKED] = answer(held)
     rewrite(node.directory, swap)
     shown = node.run("audit", "verify", "--anchors", fails=1)
-    assert f"anchor of record 3: the log has the hash {records(node.directory)[2]['hash']}" in shown
+    assert f"anchor of record 3: the record has hash {records(node.directory)[2]['hash']}" in shown
     assert f"{held['hash']} was anchored at 2027-03-01T08:15:30" in shown
-    assert "made anew since" in shown
+    assert "rewritten" in shown
     assert "see docs/runbook/audit-broken.md" in shown
     document = node.json("audit", "verify", "--anchors", fails=1)
     assert [entry["seq"] for entry in document["anchors"]["not_fitting"]] == [3]
@@ -87,8 +87,8 @@ def test_a_rewritten_chain_fails_with_the_anchor_its_time_and_what_that_means(
 def test_a_node_without_anchors_is_not_called_rewritten(node: Booted, rest: Answers) -> None:
     rest.by_path[ASKED] = answer()
     shown = node.run("audit", "verify", "--anchors", fails=1)
-    assert "no anchor proves that it is the one that was written" in shown
-    assert "was changed" not in shown
+    assert "no anchor proves" in shown
+    assert "was modified" not in shown
 
 
 def test_a_node_that_shares_no_database_has_no_anchors_which_is_said(
@@ -97,14 +97,14 @@ def test_a_node_that_shares_no_database_has_no_anchors_which_is_said(
     none = {"shared": False, "append_only": None, "anchors": []}
     rest.by_path[ASKED] = rest.by_path["/api/v1/audit/anchors?node_id="] = (200, none)
     for arguments in (("verify", "--anchors"), ("anchors",)):
-        assert "shares no database" in node.run("audit", *arguments, fails=1)
+        assert "shared database" in node.run("audit", *arguments, fails=1)
 
 
 def test_a_list_in_a_file_needs_no_running_node(
     node: Booted, rest: Answers, listed: Callable[..., str]
 ) -> None:
     file = listed(anchor(node, 5), anchor(node, 2, node_id=OTHER_ID, hash="f" * 64))
-    assert "Nothing was changed" in node.run("audit", "verify", "--anchors", file)
+    assert "No tampering found" in node.run("audit", "verify", "--anchors", file)
     assert rest.asked == []
 
 
@@ -123,7 +123,7 @@ def test_a_copy_is_held_against_the_one_node_of_a_list_or_the_one_that_is_named(
 
 
 def test_a_node_without_anchors_to_hold_against_is_an_argument_too_many(node: Booted) -> None:
-    assert "only --anchors has use for it" in node.run("audit", "verify", "--node", "x", fails=1)
+    assert "omit --node" in node.run("audit", "verify", "--node", "x", fails=1)
 
 
 def test_the_anchors_are_listed_and_a_database_that_protects_nothing_is_told(
@@ -136,8 +136,8 @@ def test_the_anchors_are_listed_and_a_database_that_protects_nothing_is_told(
     status, document = answer(*(anchor(node, 5) for _ in range(60)))
     rest.by_path["/api/v1/audit/anchors?node_id="] = status, document | {"append_only": False}
     shown = node.run("audit", "anchors")
-    assert "10 older ones are left out" in shown
-    assert "lets the nodes change and remove anchors" in shown
+    assert "10 older anchors" in shown
+    assert "modify and delete anchors" in shown
     assert len(node.json("audit", "anchors")["anchors"]) == 60
     rest.by_path[ASKED] = answer(anchor(node, 5))
     assert len(node.json("audit", "anchors", "--node", NODE_ID)["anchors"]) == 1

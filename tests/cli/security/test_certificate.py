@@ -57,10 +57,10 @@ def test_show_lists_everything_that_is_wrong_and_exits_1(node: Booted, tmp_path:
     options = [f"--set=security.{name}={value}" for name, value in settings.items()]
     found = node.json("certificate", "show", *options, fails=1)
     text = " ".join(found["problems"])
-    assert "it expired at" in text
+    assert "expired at" in text
     assert OTHER_ID in text
     assert "not signed by" in text
-    assert "issued outside" in node.run("certificate", "renew", *options, fails=1)
+    assert "external CA" in node.run("certificate", "renew", *options, fails=1)
 
 
 def test_show_and_renew_work_when_the_clock_was_wrong(
@@ -69,7 +69,7 @@ def test_show_and_renew_work_when_the_clock_was_wrong(
     now = time.time()
     monkeypatch.setattr(time, "time", lambda: now - 100 * 86400)
     found = node.json("certificate", "show", fails=1)
-    assert "it is not valid before" in found["problems"][0]
+    assert "not valid before" in found["problems"][0]
     node.run("certificate", "renew")
     assert node.json("certificate", "show")["problems"] == []
 

@@ -33,7 +33,7 @@ def test_a_new_master_key_takes_the_place_of_the_old_one(node: Booted) -> None:
     path = node.directory.secrets / "master.key"
     old = path.read_bytes()
     shown = node.run("keys", "rotate", "--master")
-    assert "Copy it elsewhere again" in shown
+    assert "Back it up" in shown
     assert path.read_bytes() != old
     assert path.read_text().strip() not in shown
     assert node.security.keyring.decrypt(sealed, b"c") == b"x"

@@ -63,7 +63,7 @@ def test_a_token_is_not_said_to_be_useless_where_the_running_node_can_be_reached
 ) -> None:
     # The node was started with a file that this command is not given.
     create = ("token", "create", "--role", "node", "--data-dir", str(node.directory.root))
-    assert "nobody can join yet" in " ".join(run(capsys, *create, "--json")[1]["warnings"])
+    assert "no node can join" in " ".join(run(capsys, *create, "--json")[1]["warnings"])
     node.directory.run.mkdir(exist_ok=True)
     write_node(node.directory, os.getpid(), "0.0.0.0:7400")
     assert run(capsys, *create, "--json")[1]["warnings"] == []
@@ -73,15 +73,15 @@ def test_a_token_is_not_said_to_be_useless_where_the_running_node_can_be_reached
 
 def test_where_no_replacement_goes_on_none_is_asked_for(node: Booted) -> None:
     shown = node.run("pki", "rotate", "status")
-    assert "no replacement is going on" in shown
+    assert "no rotation in progress" in shown
     assert "next" not in shown
-    assert "old authority" not in shown
+    assert "old CA" not in shown
     assert node.json("pki", "rotate", "status")["next"] == "novacron pki rotate begin"
 
 
 def test_a_token_for_a_node_ends_with_the_authoritys_hash(node: Booted, tmp_path: Path) -> None:
     made = node.json("token", "create", "--role", "node", "--node-id", OTHER_ID)
-    assert "the REST interface has no TLS" in made["warnings"][0]
+    assert "TLS disabled" in made["warnings"][0]
     parsed = parse(made["token"])
     assert (parsed.id, parsed.authority) == (made["id"], node.json("pki", "show")["authority"])
     path = tmp_path / "join.token"
@@ -117,15 +117,15 @@ def test_what_was_issued_is_listed_and_taken_back(node: Booted) -> None:
     revocations = node.security.certificates.revocations
     assert revocations.refresh_blocking()
     assert revocations.find(grant.serial) is not None
-    assert "nothing was issued" in node.run("certificate", "revoke", "ffffffff", fails=1)
+    assert "no certificate was issued" in node.run("certificate", "revoke", "ffffffff", fails=1)
 
 
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (("token", "create", "--role", "viewer"), "it has no name"),
+        (("token", "create", "--role", "viewer"), "no name"),
         (("token", "create", "x", "--role", "viewer", "--node-id", OTHER_ID), "--node-id"),
-        (("token", "create", "--role", "node", "--node-id", "x"), "is no node's id"),
+        (("token", "create", "--role", "node", "--node-id", "x"), "invalid node id"),
         (("token", "create", "--role", "node", "--ttl", "40d"), "1 second and 30 days"),
     ],
 )
@@ -137,7 +137,7 @@ def test_arguments_that_make_no_sense_are_refused(
 
 @pytest.mark.parametrize(
     ("address", "says"),
-    [("http://192.0.2.1:7400", "over TLS alone"), ("192.0.2.1:seven", "it is not HOST:PORT")],
+    [("http://192.0.2.1:7400", "requires TLS"), ("192.0.2.1:seven", "expected HOST:PORT")],
 )
 def test_an_address_that_nobody_can_join_at_is_refused(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], address: str, says: str
@@ -170,7 +170,7 @@ def test_the_authoritys_key_is_replaced_by_one_command_a_step(node: Booted) -> N
     assert (other["node_id"], other["roots"], other["certificate"]) == (OTHER_ID, None, "old")
     said = node.run("pki", "rotate", "status", "--wait", "1s", fails=1)
     assert "waiting for 1 of 1 nodes" in said
-    assert "has not said that it trusts" in said
+    assert "has not acknowledged" in said
     assert "1 of 1 nodes are to have" in node.run("pki", "rotate", "issue")
     said = node.run("pki", "rotate", "finish", fails=1)
     assert f"node {OTHER_ID}: it has not said" in said

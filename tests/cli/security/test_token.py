@@ -22,7 +22,7 @@ def test_a_token_made_here_is_taken_by_the_running_node_until_it_is_revoked(node
     assert principal is not None
     assert principal.role is Role.VIEWER
     assert principal.name in node.run("token", "list")
-    assert "not valid any more" in node.run("token", "revoke", principal.name)
+    assert f"Revoked token {principal.name}" in node.run("token", "revoke", principal.name)
     assert node.security.tokens.authenticate(secret) is None
     assert node.actions() == ["node.start", "token.create", "token.revoke"]
 
@@ -67,7 +67,7 @@ def test_a_rotation_that_cannot_be_written_down_does_not_happen(
     assert taken.read_text() == "mine"
     assert node.json("token", "list")["tokens"][-1]["former_until"] is None
     fresh = tmp_path / "fresh"
-    assert "no token with this id" in node.run(
+    assert "no token has this id" in node.run(
         "token", "rotate", "0123456789abcdef", "--output", str(fresh), fails=1
     )
     assert not fresh.exists()
@@ -114,7 +114,7 @@ def test_a_token_that_cannot_be_recorded_is_not_made(
     [
         (("token", "create", "x", "--role", "root"), "invalid choice"),
         (("token", "create", "x"), "--role"),
-        (("token", "create", "x", "--role", "viewer", "--ttl", "soon"), "write 90s, 30m, 12h"),
+        (("token", "create", "x", "--role", "viewer", "--ttl", "soon"), "90s, 30m, 12h"),
         (("token",), "ACTION"),
     ],
 )
@@ -126,7 +126,7 @@ def test_a_wrong_command_line_is_exit_2(
 
 def test_an_unknown_id_is_an_error_that_says_what_to_do(node: Booted) -> None:
     shown = node.run("token", "revoke", "0123456789abcdef", fails=1)
-    assert "there is no token with this id" in shown
+    assert "no token has this id" in shown
     assert "novacron token list" in shown
 
 

@@ -58,7 +58,7 @@ def test_a_node_that_cannot_boot_has_a_bundle(
     (data_directory.log / "novacron.log").write_bytes(b"password=planted\nthe end \xff\n")
     (data_directory.log / "etcd.log").symlink_to(file)
     command = ("support", "bundle", "-c", str(file), "-o", str(output), "--data-dir")
-    assert "found nothing of a node" in run(*command, str(tmp_path / "none"))[2]
+    assert "no node data" in run(*command, str(tmp_path / "none"))[2]
     assert run(*command, str(data_directory.root))[0] == 0
     assert "File exists" in run(*command, str(data_directory.root))[2]
     files = unpacked(output)

@@ -59,7 +59,7 @@ def test_the_console_takes_every_key_but_one_and_gives_the_terminal_back(
     assert not console.restored
     console.type(b"a\x03b\x1a")
     console.until(b"B\x1a")
-    assert b"Ctrl-] to leave" in console.shown
+    assert b"Ctrl-] to detach" in console.shown
     console.type(b"\x1d")
     assert console.valid_until() == 0
     assert console.restored
@@ -86,7 +86,7 @@ def test_a_console_is_opened_again_when_the_node_is_back(
     console = terminal("vm", "console", "web")
     console.until(b"login: ")
     console.type(b"off\r")
-    console.until(b"the node is back")
+    console.until(b"reconnected")
     console.shown = b""
     console.until(b"login: ")
     console.shown = b""
@@ -147,7 +147,10 @@ def test_a_stream_that_breaks_says_the_nodes_reason(node: DataDirectory, rest: A
         command, stdin=subprocess.DEVNULL, capture_output=True, timeout=60, text=True
     )
     assert done.returncode == 1
-    assert done.stderr == "novacron: lost port 80 of web\n  why: the guest reset it\n"
+    assert (
+        done.stderr
+        == "novacron: lost the connection to port 80 of web\n  why: the guest reset it\n"
+    )
 
 
 def test_a_command_has_its_own_output_and_status(

@@ -67,7 +67,7 @@ def test_what_cannot_be_sent_is_said_before_the_node_is_asked(
     run: Run, node: DataDirectory, rest: Answers, tmp_path: Path
 ) -> None:
     (tmp_path / "empty").touch()
-    for name, why in (("gone", "there is no such file"), ("", "a directory"), ("empty", "empty")):
+    for name, why in (("gone", "no such file"), ("", "a directory"), ("empty", "empty")):
         status, _, err = run("image", "import", str(tmp_path / name), *at(node))
         assert status == 1
         assert why in err
@@ -141,7 +141,7 @@ def test_a_machine_is_written_to_a_file_that_is_whole_or_not_there(
     exports(rest, content, sha256="00")
     status, _, err = run("vm", "export", "web", str(folder / "web-2.tar"), *at(node))
     assert status == 1
-    assert "not whole" in err
+    assert "incomplete" in err
     assert [path.name for path in folder.iterdir()] == ["web.tar"]
 
 
@@ -153,7 +153,7 @@ def test_an_exported_machine_comes_back(
     file = tmp_path / "web.tar"
     file.write_bytes(b"archive")
     status, out, _ = run("vm", "import", str(file), "--name", "web-2", *at(node))
-    assert (status, out) == (0, "web-2 is there; `novacron vm start web-2` starts it\n")
+    assert (status, out) == (0, "imported web-2; start it with `novacron vm start web-2`\n")
     assert rest.uploaded == [(path, {"name": "web-2", "size": "7"}, b"archive")]
     _, out, _ = run("vm", "import", str(file), "--json", *at(node))
     assert json.loads(out)["state"] == "done"

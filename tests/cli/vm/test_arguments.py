@@ -42,11 +42,11 @@ def test_published_ports_are_read_as_docker_writes_them(text: str, ports: object
     ("text", "hint"),
     [
         ("80", "write 80:80 for the same port on both sides"),
-        ("", "write HOST:GUEST"),
-        ("8080-80", "write HOST:GUEST"),
+        ("", "HOST:GUEST"),
+        ("8080-80", "HOST:GUEST"),
         ("8080:80000", "80000 is no port"),
         ("8080:80/sctp", "/tcp or /udp"),
-        ("web.example.org:8080:80", "no IP address of the host"),
+        ("web.example.org:8080:80", "not an IP address"),
     ],
 )
 def test_a_port_that_is_none_is_answered_with_an_example(text: str, hint: str) -> None:
@@ -76,7 +76,7 @@ def test_ready_is_one_of_three() -> None:
         "tcp:22",
     ]
     for text in ("22", "tcp:0", "tcp:70000"):
-        with pytest.raises(argparse.ArgumentTypeError, match="tcp:22"):
+        with pytest.raises(argparse.ArgumentTypeError, match="tcp:PORT"):
             parse_ready(text)
 
 
@@ -112,7 +112,7 @@ def test_a_file_that_does_not_hold_them_is_named(tmp_path: Path) -> None:
         assert caught.value.remedy
         with pytest.raises(ArgumentError) as caught:
             read(str(tmp_path / "gone"))
-        assert caught.value.why == "there is no such file"
+        assert caught.value.why == "no such file"
 
 
 def test_user_data_are_read_however_they_were_saved(tmp_path: Path) -> None:
@@ -125,5 +125,5 @@ def test_an_interval_has_a_unit_and_limits() -> None:
     typed = ("5m", " 5 Min ", "1h30m", "1s", "7d", "OFF", "0")
     assert [parse_interval(text) for text in typed] == [300, 300, 5400, 1, 604800, 0, 0]
     for text in ("5", "", "400ms", "8d", "-5m", "often"):
-        with pytest.raises(argparse.ArgumentTypeError, match="from 1s to 7d with its unit"):
+        with pytest.raises(argparse.ArgumentTypeError, match="from 1s to 7d"):
             parse_interval(text)

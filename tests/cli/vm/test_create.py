@@ -65,7 +65,7 @@ def test_every_option_has_its_field(
         f"--publish 3:3/udp --user-data {tmp_path}/data"
     )
     status, out, _ = run(*line.split(), *at(node))
-    assert (status, out) == (0, "web is created; `novacron vm start web` starts it\n")
+    assert (status, out) == (0, "created web; start it with `novacron vm start web`\n")
     assert posted(rest) == {
         "name": "web",
         "image": "i",
@@ -134,14 +134,14 @@ def test_a_file_that_is_not_there_is_no_name_of_an_image(
         status, _, err = run("vm", "create", "box", "--iso", file, *at(node))
         assert status == 1
         assert f"cannot use {file}" in err
-        assert "there is no such file" in err
+        assert "no such file" in err
     assert rest.posted == []
 
 
 @pytest.mark.parametrize(
     ("options", "hint"),
     [
-        ([], "--image (`novacron image` lists them)"),
+        ([], "--image (see `novacron image`)"),
         (["--disk", "1G", "--append", "x"], "--kernel"),
     ],
 )
@@ -202,7 +202,7 @@ def test_an_interruption_leaves_the_task_alone_and_says_how_to_end_it(
     status, out, err = run("vm", "create", "web", "--image", "i", *at(node))
     assert (status, out) == (130, "")
     assert "still running as task 7a7a1234" in err
-    assert "`novacron task cancel 7a7a1234` ends it" in err
+    assert "`novacron task cancel 7a7a1234`" in err
     assert len(rest.posted) == 1
 
 
@@ -222,7 +222,7 @@ def test_only_what_is_given_is_changed(run: Run, node: DataDirectory, rest: Answ
     rest.by_path[f"{VMS}/web"] = (200, vm_view() | {"restart_needed": True})
     status, out, _ = run("vm", "edit", "web", "--memory", "4G", "--publish", "none", *at(node))
     assert status == 0
-    assert out == "web is changed; `novacron vm restart web` brings it into effect\n"
+    assert out == "updated web; run `novacron vm restart web` to apply the change\n"
     assert rest.patched == [(f"{VMS}/web", {"memory_bytes": 4 * 1024**3, "publish": []})]
     status, _, err = run("vm", "edit", "web", *at(node))
     assert status == 1

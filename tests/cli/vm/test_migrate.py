@@ -55,7 +55,7 @@ def test_a_plan_says_what_there_is_and_what_to_expect(
     status, out, err = run(*command)
     assert (status, err) == (0, "")
     assert out.splitlines() == [
-        "web can go to node-b while it runs, in about 26 s, and would stand still for about 120 ms",
+        "web can migrate live to node-b, in about 26 s, with a downtime of about 120 ms",
         "  memory     1 GiB of 4 GiB",
         "  to send    2.0 GiB of disks, 700 MiB of memory",
         "  link       110 MiB/s; the guest writes 12.0 MiB/s to its memory",
@@ -75,7 +75,7 @@ def test_what_does_not_fit_is_named_and_fails_the_command(
     status, out, _ = run("vm", "migrate", "web", "--to", "node-b", "--dry-run", *at(node))
     assert status == 1
     assert out.splitlines()[:2] == [
-        "web cannot go to node-b while it runs",
+        "web cannot migrate live to node-b",
         "  memory     NO, there is too little memory: 64 MiB are left (stop one)",
     ]
 

@@ -51,16 +51,16 @@ def test_a_dry_run_shows_all_nodes_and_what_decided(
         "node-d  25%   unknown    nothing   -",
         "node-c  -     -          -         it is cordoned: new disks",
         "",
-        "db runs best on node-a: it is closer to the machines it works with than node-b",
+        "db runs best on node-a: that node is closer to the related VMs than node-b",
     ]
 
 
 @pytest.mark.parametrize(
     ("by", "says"),
     [
-        ("fullness", "nodes are filled one after the other as far as they may be"),
+        ("fullness", "nodes are filled one at a time up to their limit"),
         ("fetching", "node-b would have to fetch more"),
-        ("order", "node-b is as good, and comes later by name"),
+        ("order", "node-b is equally good, but sorts later by name"),
     ],
 )
 def test_what_decided_is_said_in_words(
@@ -83,7 +83,7 @@ def test_where_no_node_will_do_the_command_fails(
     for options in ([], ["--dry-run"]):
         status, out, _ = run("vm", "place", "db", *options, *at(node))
         assert status == 1
-        assert out.endswith("no node can take db\n")
+        assert out.endswith("no node can host db\n")
 
 
 def test_a_machine_moves_only_if_another_node_is_better(
@@ -92,7 +92,7 @@ def test_a_machine_moves_only_if_another_node_is_better(
     rest.by_path[f"{VMS}/db/place"] = (200, placement(candidate("node-b"), by="room"))
     rest.by_path[f"{VMS}/db"] = (200, vm_view("db", node="node-b"))
     status, out, _ = run("vm", "place", "db", *at(node))
-    assert (status, out) == (0, "db stays on node-b: no other node will do\n")
+    assert (status, out) == (0, "db stays on node-b: no other node is suitable\n")
     assert rest.posted == []
     rest.by_path[f"{VMS}/db"] = (200, vm_view("db", node="node-a"))
     ends(rest, f"{VMS}/db/migrate", subject="db", result={"node": "node-b", "seconds": 2.0})
@@ -130,11 +130,11 @@ def test_each_move_is_shown_with_its_gain_and_cost(
     rest.by_path[f"{REBALANCE}/plan"] = (200, {"moves": [MOVE], "refused": refused})
     status, out, _ = run("rebalance", "--dry-run", *at(node))
     assert status == 0
-    assert out.endswith(f"\nnot moved: {refused[0]}\n")
+    assert out.endswith(f"\nnot migrated: {refused[0]}\n")
     assert "node-a (150% to 100% full)  node-b (0% to 50% full)  50%   up to 3.0 GiB" in out
     rest.by_path[f"{REBALANCE}/plan"] = (200, {"moves": [], "refused": []})
     _, out, _ = run("rebalance", "--dry-run", *at(node))
-    assert out.startswith("no move gains anything; ")
+    assert out.startswith("no migration would improve the balance; ")
 
 
 def test_what_has_moved_is_said(run: Run, node: DataDirectory, rest: Answers) -> None:

@@ -65,9 +65,9 @@ def test_machines_of_other_nodes_are_listed_with_them_and_silent_nodes_are_named
     lines = out.splitlines()
     assert status == 0
     assert [line.split()[-1] for line in lines[:3]] == ["NODE", "b", "a"]
-    assert lines[2 + 2].startswith("b does not answer: its machines are as they were 2023-11-14")
-    assert lines[5] == "c does not answer: no route; it is not known which machines it has"
-    assert lines[6] == "d runs 0.1.0: its machines are listed there alone"
+    assert lines[2 + 2].startswith("b is unreachable: its VMs are shown as last seen 2023-11-14")
+    assert lines[5] == "c is unreachable: no route; its VMs are unknown"
+    assert lines[6] == "d runs 0.1.0: its VMs can only be listed on that node"
     # What scripts read is what it was: the machines of the node that is asked.
     scripted = json.loads(run("vm", "list", "--json", *at(node))[1])
     assert [vm["name"] for vm in scripted["vms"]] == ["web"]
@@ -123,19 +123,24 @@ def test_a_name_that_is_none_is_answered_by_the_node(
         ("start web", "web/start", None, "web runs"),
         ("stop web --force", "web/stop", {"force": True}, "web is stopped"),
         ("stop web -t 5m", "web/stop", {"force": False, "timeout": 300.0}, "web is stopped"),
-        ("restart web", "web/restart", {"force": False}, "web runs again"),
+        ("restart web", "web/restart", {"force": False}, "web was restarted"),
         (
             "snapshot web before",
             "web/snapshots",
             {"name": "before", "memory": True},
-            "kept as before; `novacron vm restore web before` goes back to it",
+            "created snapshot before; restore it with `novacron vm restore web before`",
         ),
-        ("restore web before", "web/restore", {"snapshot": "before"}, "web is as it was at before"),
+        (
+            "restore web before",
+            "web/restore",
+            {"snapshot": "before"},
+            "restored web to snapshot before",
+        ),
         (
             "disk add web data 100G",
             "web/disks",
             {"name": "data", "size_bytes": 100 * 1024**3},
-            "web has the disk data of 100 GiB",
+            "added disk data (100 GiB) to web",
         ),
     ],
 )
@@ -152,7 +157,7 @@ def test_what_is_started_and_said(
     [
         ("delete web", "web?force=false", "web is deleted"),
         ("rm -f web", "web?force=true", "web is deleted"),
-        ("snapshots web --delete old", "web/snapshots/old", "web has no snapshot old any more"),
+        ("snapshots web --delete old", "web/snapshots/old", "deleted snapshot old of web"),
         ("disk remove web data", "web/disks/data", "web has no disk data any more"),
     ],
 )
@@ -255,9 +260,9 @@ def test_pools_and_the_node(run: Run, node: DataDirectory, rest: Answers) -> Non
     }
     rest.by_path["/api/v1/node/capacity"] = (200, capacity)
     _, out, _ = run("node", *at(node))
-    assert "2.0 GiB of 7.0 GiB given to machines" in out
+    assert "2.0 GiB of 7.0 GiB allocated" in out
     assert "QEMU 7.2.22 (/usr/bin/qemu), tcg: slow" in out
-    assert "no new machines: new memory" in out
+    assert "no new VMs: new memory" in out
     rest.by_path["/api/v1/node/cordon"] = rest.by_path["/api/v1/node/uncordon"] = (200, capacity)
     assert run("node", "cordon", "--reason", "new memory", *at(node))[0] == 0
     assert run("node", "uncordon", *at(node))[0] == 0

@@ -201,4 +201,4 @@ def test_a_forced_mode_stays_and_says_what_there_would_be() -> None:
     told = node.review({"a": DATACENTER}, 5.0)
     assert told is not None
     assert (told.name, told.measured, told.since) == (INTERNET, True, 0.0)
-    assert told.why == "dwcp.mode says so; without it: datacenter (1 path (a) is datacenter)"
+    assert told.why == "forced by dwcp.mode; otherwise datacenter (1 path (a) is datacenter)"

@@ -58,7 +58,7 @@ def observe(environment: Environment, found: PathMeasure, rounds: int = 3) -> No
 @pytest.mark.parametrize(
     ("probes", "mode", "why"),
     [
-        ((NO_RDMA,), "hybrid", "no device of this node tells of a datacenter"),
+        ((NO_RDMA,), "hybrid", "no device of this node indicates a datacenter"),
         ((RDMA,), "datacenter", "this node has RDMA: mlx5_0"),
         (
             (NO_RDMA, interface(25 * 10**9, physical=True)),
@@ -69,7 +69,7 @@ def observe(environment: Environment, found: PathMeasure, rounds: int = 3) -> No
         (
             (NO_RDMA, interface(10**10, physical=False)),
             "hybrid",
-            "no device of this node tells of a datacenter",
+            "no device of this node indicates a datacenter",
         ),
     ],
 )
