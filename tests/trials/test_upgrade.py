@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sqlite3
 from collections.abc import Callable
 from contextlib import closing
@@ -263,7 +264,9 @@ def test_a_cluster_of_the_release_upgrades_under_running_vms_and_keeps_its_recor
 
 
 def move(site: Site, name: str, to: Host) -> None:
-    assert "downtime" in site.places()[name].run("vm", "migrate", name, "--to", to.name)
+    printed = site.places()[name].run("vm", "migrate", name, "--to", to.name)
+    # Only a live migration has a downtime. Earlier releases word it differently.
+    assert re.search(r"(downtime|stood still for) \d+ ms", printed)
     site.until_whole()
     assert site.places()[name] is to
 

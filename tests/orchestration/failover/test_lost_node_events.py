@@ -6,7 +6,7 @@ from novacron.orchestration.failover.hosted import HostedVms
 
 
 def test_a_removed_node_is_neither_lost_nor_back(monkeypatch):
-    hosted = mock.Mock(_noticed={})
+    hosted = mock.Mock(_node_states={})
     hosted._catalog.name_of = str
     monkeypatch.setattr("novacron.orchestration.failover.hosted.log", log := mock.Mock())
     for lost, removed in (("ab", ""), ("abc", "bc"), ("", "bc")):

@@ -114,16 +114,16 @@ async def test_either_a_deletion_or_a_concurrent_create_succeeds(open_site, pool
             await imported(a, name, name.encode(), kind="iso", pool=pool)
             if pool == "local":
                 await imported(b, name, name.encode(), kind="iso")
-            ask, outcomes = site.board.nodes["a"].ask, {}
+            ask, outcomes = site.board.nodes["a"].request, {}
 
             async def create_first(node, method, body, *, step=step, name=name, **more):
                 if method == step and "create" not in outcomes:  # noqa: B023
                     outcomes["create"] = await succeeds(created(b, name, iso=name))  # noqa: B023
                 return await ask(node, method, body, **more)  # noqa: B023
 
-            site.board.nodes["a"].ask = create_first
+            site.board.nodes["a"].request = create_first
             outcomes["delete"] = await succeeds(deleted(a, name))
-            site.board.nodes["a"].ask = ask
+            site.board.nodes["a"].request = ask
             assert outcomes == {
                 "create": step != "image.release",
                 "delete": step == "image.release",
