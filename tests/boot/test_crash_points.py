@@ -358,7 +358,7 @@ def test_a_step_that_cannot_be_undone_halts_the_boot_and_stays_pending_until_it_
         for number in (2, 3):
             code, report = boot(root, number)
             assert code == 1
-            assert report["failure"]["what"] == "what the previous run left behind cannot be undone"
+            assert "cannot roll back" in report["failure"]["what"]
             assert "migration" in report["failure"]["why"]
     code, report = boot(root, 4)
     assert code == 0

@@ -30,7 +30,11 @@ async def test_a_boot_that_succeeds_leaves_a_trace_of_what_failed_in_it(
     assert await stage.engine.run() == 0
 
     told = {(r.levelname, r.__dict__.get("component"), r.getMessage()) for r in caplog.records}
-    assert ("WARNING", "flaky", "start failed, next attempt in 1.0 s: flaky failed") in told
-    assert ("WARNING", "broken", "start failed: broken failed") in told
-    assert ("WARNING", "needy", "not started: broken failed") in told
+    assert (
+        "WARNING",
+        "flaky",
+        "component failed to start, retrying in 1.0 s: flaky failed",
+    ) in told
+    assert ("WARNING", "broken", "component failed to start: broken failed") in told
+    assert ("WARNING", "needy", "component not started: broken failed") in told
     assert ("INFO", None, "stopping: the test") in told

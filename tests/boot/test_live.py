@@ -29,7 +29,7 @@ def test_the_phase_under_way_shows_its_components_and_what_they_do() -> None:
         "Booting, 0.8 s",
         "core: 1 of 2 ready, 0.6 s",
         "  security  0.010 s",
-        "  cache  again in 0.5 s  attempt 1 failed: cannot reach the cache",
+        "  cache  retry in 0.5 s  attempt 1 failed: cannot reach the cache",
         "services: 1 component",
     ]
     assert words(picture_of(BOOT[:8]), 1.8)[3] == "  cache  0.5 s  connecting"

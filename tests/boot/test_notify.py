@@ -172,7 +172,7 @@ def test_a_deaf_manager_is_complained_about_once_and_nothing_fails(
     notifier.ready()
     notifier.stopping()
     notifier.close()
-    assert [record.message for record in caplog.records] == ["systemd cannot be notified"]
+    assert [record.message for record in caplog.records] == ["cannot notify systemd"]
 
 
 async def test_without_a_manager_everything_is_silent() -> None:

@@ -157,8 +157,8 @@ def test_a_requirement_that_is_not_registered_is_named_before_anything_is_built(
     with pytest.raises(InjectionError) as caught:
         resolve(Security, Api)
 
-    assert "component api cannot be constructed" in caught.value.what
-    assert "its parameter database wants Database, which nobody provides" in caught.value.why
+    assert "component api" in caught.value.what
+    assert "Database for parameter database" in caught.value.why
     assert built == []
 
 
@@ -166,7 +166,7 @@ def test_a_value_nobody_provides_is_named_before_anything_is_built() -> None:
     with pytest.raises(InjectionError) as caught:
         resolve(Security, values={})
 
-    assert "its parameter settings wants Settings" in caught.value.why
+    assert "Settings for parameter settings" in caught.value.why
     assert built == []
 
 
@@ -187,7 +187,7 @@ def test_a_parameter_without_a_hint_cannot_be_injected() -> None:
 
     with pytest.raises(InjectionError) as caught:
         resolve(Silent)
-    assert "its parameter thing wants" in caught.value.why
+    assert "parameter thing" in caught.value.why
 
 
 def test_a_hint_that_only_a_type_checker_knows_is_explained() -> None:

@@ -39,7 +39,7 @@ def test_fields_of_a_newer_minor_layout_are_kept() -> None:
 
 def test_another_version_is_refused_and_named() -> None:
     data = small_report().data | {"version": 2}
-    with pytest.raises(ReportError, match="version 2, this code reads version 1"):
+    with pytest.raises(ReportError, match="version 2, expected 1"):
         Report.from_json(data)
 
 
@@ -62,7 +62,7 @@ def test_true_is_not_a_time_and_neither_is_infinity() -> None:
 
 
 def test_deep_nesting_is_refused_not_overflowed() -> None:
-    with pytest.raises(ReportError, match="not JSON"):
+    with pytest.raises(ReportError, match="invalid JSON"):
         Report.loads("[" * 100_000)
 
 

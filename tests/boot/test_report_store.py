@@ -74,10 +74,10 @@ def test_boots_are_selected_by_position_and_by_the_beginning_of_their_id(
     ("selector", "message"),
     [
         ("-3", r"no boot report -3: 2 reports are kept in .*Choose one of -1 to -2"),
-        ("ab", r"no single boot report 'ab': 2 boots have an id that begins so.*abd20000, abc1"),
-        ("ff", r"no single boot report 'ff': 0 boots have an id that begins so"),
-        ("", r"no single boot report ''"),
-        ("-0", r"no single boot report '-0'"),
+        ("ab", r"'ab': 2 boot ids.*abd20000, abc1"),
+        ("ff", r"'ff': 0 boot ids"),
+        ("", r"matches ''"),
+        ("-0", r"matches '-0'"),
         ("/nowhere/r.json", r"cannot read the boot report /nowhere/r.json: No such file"),
     ],
 )
@@ -105,7 +105,7 @@ def test_a_damaged_report_is_quarantined_named_and_the_others_still_read(
     damaged.write_bytes(b"\0" * 100)
     reports, problems = store.newest()
     assert [report.boot_id for report in reports] == [f"{1:032x}"]
-    assert "was set aside as" in problems[0].remedy
+    assert "was moved to" in problems[0].remedy
     assert not damaged.exists()
     [moved] = (tmp_path / "quarantine").iterdir()
     assert moved.read_bytes() == b"\0" * 100

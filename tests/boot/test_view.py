@@ -117,7 +117,7 @@ def test_the_summary_of_a_degraded_node_says_what_why_and_what_to_do() -> None:
     assert text.startswith(
         "READY in 3.400 s, degraded\n"
         "\n"
-        "  degraded    cache (on its fallback): refused\n"
+        "  degraded    cache (using its fallback): refused\n"
         "              → Start it [cache.kind]\n"
         "  warning     this host has 2 CPUs, the minimum is 4\n"
     )
@@ -199,7 +199,7 @@ def test_plain_lines_tell_each_step_with_its_moment() -> None:
         "[   0.300] cache: attempt 1 failed, next in 1.0 s: cannot reach the cache: refused. "
         "Start it [cache.kind]",
         "[   1.400] cache: connecting",
-        "[   2.300] cache ready on its fallback in 2100.0 ms",
+        "[   2.300] cache ready using its fallback in 2100.0 ms",
     ]
     assert lines[6] == "READY in 0.250 s"
 
@@ -234,10 +234,10 @@ def test_plain_lines_tell_the_stop() -> None:
         (events.ComponentLost("cache", 1.0, NovaCronError("x")), "cache is down: x"),
         (
             events.ComponentLost("cache", 1.0, KeyError("x")),
-            "cache is down: 'x': an unexpected KeyError, which is a fault of NovaCron's own. Report "
-            "it with the boot report and the log; starting again may get past it",
+            "cache is down: 'x': unexpected KeyError; this is a bug in NovaCron. Report the bug "
+            "with the boot report and the log; a restart may work around it",
         ),
-        (events.ComponentRestored("cache", 1.0, 2.0), "cache is back after 2.0 s"),
+        (events.ComponentRestored("cache", 1.0, 2.0), "cache recovered after 2.0 s"),
         (events.RollbackStarted("database failed", 1.0), "rolling back: database failed"),
         (events.UndoRan("database", "schema", 1.0), "undone: database schema"),
         (
@@ -285,7 +285,7 @@ def test_after_ready_a_terminal_is_told_of_losses_restorations_and_the_stop() ->
     text = show("console", told)
     assert text.endswith(
         "  cache is down: x\n"
-        "Stopping (SIGINT). Ctrl-C again stops at once.\n"
+        "Stopping (SIGINT). Press Ctrl-C again to force the stop.\n"
         "  api stopped\n"
         "  stopped, exit code 0\n"
     )
@@ -348,7 +348,7 @@ def test_a_slow_boot_is_drawn_live_and_leaves_only_the_summary() -> None:
             output += os.read(master, 65536)
         drawn = re.sub(rb"\x1b\[[0-9;?]*[A-Za-z]", b"", output).decode()
         assert "core: 1 of 2 ready" in drawn
-        assert "↻ cache  again in" in drawn
+        assert "↻ cache  retry in" in drawn
         assert "services: 1 component" in drawn
         assert child.stdin is not None
         child.stdin.write(b"go\n")

@@ -243,7 +243,7 @@ def test_a_password_that_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None
     found = read_credentials(RedisSettings(password="env:NOVACRON_TEST_PASSWORD", tls="off"))
     assert found == ("secret", None)
     monkeypatch.setenv("NOVACRON_TEST_PASSWORD", "secret\udcff")
-    with pytest.raises(CacheDeniedError, match="not UTF-8"):
+    with pytest.raises(CacheDeniedError, match="UTF-8"):
         read_credentials(RedisSettings(password="env:NOVACRON_TEST_PASSWORD", tls="off"))
 
 
@@ -339,5 +339,5 @@ async def test_nobody_waits_for_a_server_that_is_away_and_it_is_gone_back_to(
             while not node.usable:
                 await trio.sleep(0.01)
             with slowed(steered_clock):
-                assert await node.ask((b"PING",)) == [b"PONG"]
+                assert await node.execute((b"PING",)) == [b"PONG"]
             nursery.cancel_scope.cancel()

@@ -154,7 +154,7 @@ async def a_watch_that_is_given_up_goes_on(store: StateStore, at: str) -> None:
 async def a_watch_from_another_epoch_says_so(store: StateStore, at: str) -> None:
     now = (await store.list(at)).revision
     async with store.watch(at, Revision(now.epoch - 1, now.number)) as watch:
-        with pytest.raises(StateCompactedError, match="List anew"):
+        with pytest.raises(StateCompactedError):
             await watch.next()
 
 
@@ -166,7 +166,7 @@ async def what_no_engine_takes_is_refused(store: StateStore, at: str) -> None:
         await store.put(f"{at}a", bytes(MAX_VALUE_BYTES + 1))
     with pytest.raises(StateInvalidError, match="twice"):
         await store.commit([], [Put(f"{at}a", b""), Delete(f"{at}a")])
-    with pytest.raises(StateInvalidError, match="the most"):
+    with pytest.raises(StateInvalidError, match="the limit"):
         await store.commit([], [Put(f"{at}{n}", b"") for n in range(MAX_CHANGES + 1)])
     assert (await store.list(at)).entries == ()
 

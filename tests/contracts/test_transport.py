@@ -239,7 +239,7 @@ async def test_a_stranger_is_refused_and_gets_no_byte(open_ground: Callable[[], 
 
         async def accept() -> None:
             incoming = await ground.listener.accept()
-            with pytest.raises(TlsError, match="certificate is not accepted") as caught:
+            with pytest.raises(TlsError, match="cannot verify") as caught:
                 await incoming.handshake()
             outcome.append(caught.value)
             incoming.close()

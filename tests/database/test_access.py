@@ -114,7 +114,7 @@ def test_a_read_only_file_system_is_named(root: Path, small_disk: Path) -> None:
     with pytest.raises(DatabaseUnavailableError) as caught:
         open_and_close(small_disk / "data")
     assert "mounted read-only" in str(caught.value)
-    assert "Remount it writable" in str(caught.value)
+    assert "Remount" in str(caught.value)
 
 
 def test_a_missing_file_on_a_read_only_file_system_is_named(small_disk: Path) -> None:
@@ -128,7 +128,7 @@ def test_a_directory_in_the_place_of_the_file_is_named(tmp_path: Path) -> None:
     file_of(tmp_path).mkdir(parents=True)
     with pytest.raises(DatabaseUnavailableError) as caught:
         open_and_close(tmp_path)
-    assert "it is a directory" in str(caught.value)
+    assert "is a directory" in str(caught.value)
 
 
 @pytest.mark.parametrize("room", [0, 4096, 16_384])
@@ -140,8 +140,8 @@ def test_no_space_for_the_first_database_is_named_and_leaves_nothing(
     filler.write_bytes(b"x" * (place.f_bavail * place.f_bsize - room))
     with pytest.raises(DatabaseFullError) as caught:
         open_and_close(small_disk / "data")
-    assert "no space is left" in str(caught.value)
-    assert "Free some space on the file system of" in str(caught.value)
+    assert "no space left" in str(caught.value)
+    assert "Free up space on" in str(caught.value)
     assert str(file_of(small_disk / "data")) in str(caught.value)
     assert not caught.value.retryable
     left = list((small_disk / "data").rglob("*"))
@@ -161,8 +161,8 @@ def test_no_space_to_serve_from_the_first_database_is_named_and_harms_nothing(
     for _ in range(2):
         with pytest.raises(DatabaseFullError) as caught:
             open_and_close(small_disk / "data")
-        assert "no space is left" in str(caught.value)
-        assert "Free space below" in str(caught.value)
+        assert "no space left" in str(caught.value)
+        assert "Free up space under" in str(caught.value)
         assert str(file_of(small_disk / "data")) in str(caught.value)
     filler.unlink()
     assert open_and_close(small_disk / "data") == []

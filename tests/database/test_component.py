@@ -149,7 +149,7 @@ async def test_a_disk_that_fills_up_is_unhealthy_until_it_has_room(
                 file.write(b"x" * 4096)
         states = [await database.health_check(HealthDepth.DEEP) for _ in range(30)]
         assert states[-1].state is HealthState.UNHEALTHY
-        assert "no space is left" in states[-1].message
+        assert "no space left" in states[-1].message
         filler.unlink()
         assert (await database.health_check(HealthDepth.DEEP)).state is HealthState.HEALTHY
 
@@ -237,7 +237,7 @@ async def test_a_heartbeat_that_is_lost_is_damage(root: Path) -> None:
     async with Bench(root).booted() as database:
         health = await database.health_check(HealthDepth.DEEP)
     assert health.state is HealthState.UNHEALTHY
-    assert "does not keep what is written" in health.message
+    assert "lost a write" in health.message
 
 
 @pytest.mark.parametrize("depth", HealthDepth)
@@ -250,7 +250,7 @@ async def test_after_a_repair_the_node_is_degraded_until_its_next_boot(
         async with bench.booted() as database:
             health = await database.health_check(depth)
         assert health.state is HealthState.DEGRADED
-        assert "was damaged (it is " in health.message
+        assert "was corrupt (" in health.message
         assert str(kept(root)[0]) in health.message
         assert "started with an empty database" in health.message
     async with Bench(root).booted() as database:

@@ -45,7 +45,7 @@ async def test_a_damaged_file_is_kept_and_replaced_by_the_copy(records):
     await records.close()
     records.path.write_bytes(b"not a database, " * 1000)
     (notice,) = await records.open()
-    assert "copy from the node's last start" in notice
+    assert "restored the backup" in notice
     assert await records.load("machine") == ["{}"]
     await records.close()
     kept = list((records.path.parents[1] / "quarantine").iterdir())

@@ -230,7 +230,7 @@ def test_a_newer_schema_is_refused_untouched(root: Path) -> None:
         open_and_close(root)
     message = str(caught.value)
     assert "version 0009" in message
-    assert f"knows up to {schema.revisions()[-1]}" in message
+    assert f"supports up to {schema.revisions()[-1]}" in message
     assert "restore the backup" in message
     assert caught.value.key == "database.path"
     assert file_of(root).read_bytes() == before

@@ -89,7 +89,7 @@ class MemoryIncoming:
         why = self._refusal(self._stream.peer_certificate)
         if why:
             await self._stream.aclose()
-            raise TlsError("untrusted", "the peer's certificate is not accepted", why=why)
+            raise TlsError("untrusted", "cannot verify the peer's certificate", why=why)
         return self._stream
 
     def close(self) -> None:
@@ -152,6 +152,6 @@ class MemoryDialer:
         why = self._network._refusal(listener._certificate)
         if why:
             await near.aclose()
-            raise TlsError("untrusted", "the peer's certificate is not accepted", why=why)
+            raise TlsError("untrusted", "cannot verify the peer's certificate", why=why)
         listener._push.send_nowait(MemoryIncoming(far, self._host, self._network._refusal))
         return near

@@ -42,7 +42,7 @@ def guard(handler: Handler, audit: Audit) -> Any:
 
 
 def test_a_method_without_a_rule_cannot_be_registered(handler: Handler) -> None:
-    with pytest.raises(ValueError, match=r"no rule says who may do test\.method"):
+    with pytest.raises(ValueError, match=r"no access rule for test\.method"):
         guard(handler, Audit())
 
 

@@ -65,9 +65,9 @@ async def test_nothing_is_sent_to_either_of_two_nodes_under_one_id_and_both_say_
             assert len(one.network.statistics()["peers"]) == 2
             for node, other in ((original, copy), (copy, original)):
                 await wait_told(node)
-                assert f"is in use at {other.address}" in await complaint(node)
+                assert f"in use at {other.address}" in await complaint(node)
                 session = await node.wait_session(one)
-                with pytest.raises(RequestFailedError, match="is in use at"):
+                with pytest.raises(RequestFailedError, match="in use at"):
                     await session.request("echo", b"", within=60)
             nursery.cancel_scope.cancel()
 
@@ -121,8 +121,8 @@ async def test_two_nodes_under_one_id_that_meet_know_that_it_is_not_themselves(
             copy = copy_of(original, make_node, 2, seeds=(original.address,))
             await copy.start(nursery)
             error = await until(lambda: copy.seed["error"])
-            assert f"is in use at {original.address}" in error
-            assert f"is in use at {original.address}" in await complaint(copy)
+            assert f"in use at {original.address}" in error
+            assert f"in use at {original.address}" in await complaint(copy)
             await wait_told(original)
-            assert "is in use at 127.0.0.1" in await complaint(original)
+            assert "in use at 127.0.0.1" in await complaint(original)
             nursery.cancel_scope.cancel()

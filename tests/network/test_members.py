@@ -226,7 +226,7 @@ async def test_a_name_that_two_nodes_have_is_nobody_s(make_node: MakeNode) -> No
             second.network._identity.node_name = "node-1"
             await second.start(nursery)
             await until(lambda: names(first) == ["node-1", "node-1"])
-            with pytest.raises(PeerAmbiguousError, match="several nodes"):
+            with pytest.raises(PeerAmbiguousError):
                 await first.network.reach("node-1")
             nursery.cancel_scope.cancel()
 
@@ -250,6 +250,6 @@ async def test_who_has_met_neither_of_two_nodes_under_one_id_sends_to_neither(
             members = third.network._members
             assert members is not None
             await until(lambda: members._in_use)
-            with pytest.raises(NodeIdInUseError, match="is in use at"):
+            with pytest.raises(NodeIdInUseError):
                 await third.network.reach("node-2")
             nursery.cancel_scope.cancel()

@@ -141,6 +141,6 @@ async def test_the_same_failure_is_a_warning_once(
     with caplog.at_level(logging.WARNING, "novacron.network"):
         await bench.run(120)
     assert [record.getMessage() for record in caplog.records] == [
-        "no session with seed host:7401: cannot connect",
-        "no session with seed host:7401: cannot connect: no route",
+        "cannot connect to seed host:7401: cannot connect",
+        "cannot connect to seed host:7401: cannot connect: no route",
     ]

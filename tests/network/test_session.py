@@ -254,7 +254,7 @@ async def test_requests_end_with_the_session(autojump_clock: trio.testing.MockCl
         async with trio.open_nursery() as nursery:
 
             async def ask() -> None:
-                with pytest.raises(ConnectionLostError, match="the session ended"):
+                with pytest.raises(ConnectionLostError, match="session ended"):
                     await first.request("hang", b"", within=1000)
 
             nursery.start_soon(ask)
@@ -286,7 +286,7 @@ async def test_a_handshake_that_gets_no_answer_ends_at_its_deadline(
     near, far = memory_stream_pair("near:1", b"", "far:1", b"")
     session = open_session(near, role, handshake_timeout=10.0)
     start = trio.current_time()
-    with pytest.raises(SessionTimeoutError, match="the handshake took longer than 10 s"):
+    with pytest.raises(SessionTimeoutError, match=r"handshake .* 10 s"):
         await session.handshake()
     assert trio.current_time() - start == pytest.approx(10.0)
     await session.close()

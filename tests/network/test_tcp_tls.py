@@ -101,7 +101,7 @@ async def test_a_foreign_client_with_a_certificate_is_told_what_is_wrong_with_it
                 node, "-quiet", "-cert", str(certificate), "-key", str(key)
             )
             # Eight bytes of a header, then silence.
-            assert b"the handshake took longer than 2 s" in received
+            assert b"handshake timed out after 2 s" in received
             assert failures("handshake_timeout") == before + 1
             nursery.cancel_scope.cancel()
 
@@ -238,7 +238,7 @@ async def test_a_context_that_asks_for_no_certificate_is_not_a_way_in(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(dial)
             incoming = await listener.accept()
-            with pytest.raises(TlsError, match="showed no certificate"):
+            with pytest.raises(TlsError, match="no certificate"):
                 await incoming.handshake()
         listener.close()
 

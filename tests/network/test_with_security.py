@@ -87,7 +87,7 @@ async def test_two_nodes_on_their_own_authorities_do_not_trust_each_other(tmp_pa
             second = RealNode(2, tmp_path / "b", {}, seeds=(first.view.published["peer"],))
             await second.start(nursery)
             error = await until(lambda: second.network.statistics()["seeds"][0]["error"])
-            assert "certificate is not accepted" in error
+            assert "cannot verify" in error
             assert first.network.statistics()["sessions"] == 0
             await second.stop()
             await first.stop()

@@ -120,12 +120,12 @@ def test_no_more_than_a_frame_and_a_read_is_ever_held() -> None:
 @pytest.mark.parametrize(
     ("data", "message"),
     [
-        (b"G", "does not speak this protocol"),
-        (b"GET / HTTP/1.1\r\n\r\n", "does not speak this protocol"),
-        (b"NCPX" + bytes(12), "does not speak this protocol"),
+        (b"G", "does not speak"),
+        (b"GET / HTTP/1.1\r\n\r\n", "does not speak"),
+        (b"NCPX" + bytes(12), "does not speak"),
         (header(version=2), "framing version 2"),
         (header(flags=0x8000), "unknown flags 0x8000"),
-        (header()[:-1] + b"\x00", "fails its checksum"),
+        (header()[:-1] + b"\x00", "checksum mismatch"),
     ],
 )
 def test_what_is_no_frame_is_told_apart(data: bytes, message: str) -> None:
@@ -135,7 +135,7 @@ def test_what_is_no_frame_is_told_apart(data: bytes, message: str) -> None:
 
 
 def test_a_frame_the_peer_would_not_take_is_not_made() -> None:
-    with pytest.raises(LocalProtocolError, match="payload is 11 bytes and the peer takes 10"):
+    with pytest.raises(LocalProtocolError, match=r"11 bytes.* 10"):
         encode_frame(7, bytes(11), max_payload=10)
 
 
@@ -159,22 +159,22 @@ def test_garbage_payloads_are_refused_or_read_and_nothing_else(data: bytes) -> N
 @pytest.mark.parametrize(
     ("payload", "code", "message"),
     [
-        (b"", ErrorCode.ENCODING, "ends inside a value"),
-        (b"\x01\x02", ErrorCode.ENCODING, "bytes follow the value"),
+        (b"", ErrorCode.ENCODING, "truncated"),
+        (b"\x01\x02", ErrorCode.ENCODING, "trailing bytes"),
         (b"\xc1", ErrorCode.ENCODING, "extension type or an unused code"),
         (b"\xd4\x01\x00", ErrorCode.ENCODING, "extension type or an unused code"),
         (b"\xc7\x01\x01\x00", ErrorCode.ENCODING, "extension type or an unused code"),
         (b"\xd6\xff\x00\x00\x00\x00", ErrorCode.ENCODING, "extension type or an unused code"),
         (b"\x81\x01\x02", ErrorCode.ENCODING, "map key is not a string"),
         (b"\x81\xc4\x01a\x02", ErrorCode.ENCODING, "map key is not a string"),
-        (b"\x82\xa1a\x01\xa1a\x02", ErrorCode.ENCODING, "same key twice"),
-        (b"\xa2\xff\xfe", ErrorCode.ENCODING, "not UTF-8"),
+        (b"\x82\xa1a\x01\xa1a\x02", ErrorCode.ENCODING, "duplicate key"),
+        (b"\xa2\xff\xfe", ErrorCode.ENCODING, "UTF-8"),
         (b"\xdb\xff\xff\xff\xff", ErrorCode.LIMIT, "string is longer"),
-        (b"\xda\xff\xff", ErrorCode.ENCODING, "ends inside a value"),
-        (b"\xc6\xff\xff\xff\xff", ErrorCode.ENCODING, "ends inside a value"),
-        (b"\xdd\xff\xff\xff\xff", ErrorCode.ENCODING, "ends inside a value"),
-        (b"\xdf\xff\xff\xff\xff", ErrorCode.ENCODING, "ends inside a value"),
-        (b"\xc5\x00", ErrorCode.ENCODING, "ends inside a value"),
+        (b"\xda\xff\xff", ErrorCode.ENCODING, "truncated"),
+        (b"\xc6\xff\xff\xff\xff", ErrorCode.ENCODING, "truncated"),
+        (b"\xdd\xff\xff\xff\xff", ErrorCode.ENCODING, "truncated"),
+        (b"\xdf\xff\xff\xff\xff", ErrorCode.ENCODING, "truncated"),
+        (b"\xc5\x00", ErrorCode.ENCODING, "truncated"),
         (b"\x91" * MAX_DEPTH + b"\x90", ErrorCode.LIMIT, "nests deeper"),
         (b"\x91" * 5000, ErrorCode.LIMIT, "nests deeper"),
         (b"\xdc\xff\xff" + b"\x80" * 65535, ErrorCode.LIMIT, f"more than {MAX_ITEMS} values"),

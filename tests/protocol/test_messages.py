@@ -121,7 +121,7 @@ def test_a_node_id_is_a_canonical_uuid(node_id: object) -> None:
     hello = Hello(1, 1, NODE, "", "", 0, 0, 1024, 1, 0)
     fields: dict[str, Any] = {name: getattr(hello, name) for name in hello._fields}
     fields["node_id"] = node_id
-    with pytest.raises(ViolationError, match="node_id must be a UUID in lower case"):
+    with pytest.raises(ViolationError, match=r"node_id .* UUID"):
         decode(Frame(Hello.type, encode_payload(fields)))
 
 

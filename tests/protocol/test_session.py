@@ -342,8 +342,8 @@ def test_what_follows_the_end_is_ignored() -> None:
 @pytest.mark.parametrize(
     ("data", "why"),
     [
-        (b"", "it ended in state open, without a Goodbye"),
-        (b"NCPP\x01", "it ended inside a frame, without a Goodbye"),
+        (b"", "the peer disconnected in state open, without a Goodbye"),
+        (b"NCPP\x01", "the peer disconnected inside a frame, without a Goodbye"),
     ],
 )
 def test_a_lost_connection_is_told_from_an_ordered_end(data: bytes, why: str) -> None:
@@ -365,7 +365,7 @@ def test_a_handshake_has_a_deadline(role: Role) -> None:
     assert machine.next_deadline() == 110.0
     assert machine.tick(109.9) == []
     events = machine.tick(110.0)
-    assert told(events) == m.Error(ErrorCode.TIMEOUT, "the handshake took longer than 10 s")
+    assert told(events) == m.Error(ErrorCode.TIMEOUT, "the peer handshake timed out after 10 s")
     assert failure(events).reason == "handshake_timeout"
     assert failure(events).error.key == "network.handshake_timeout"
 

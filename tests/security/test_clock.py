@@ -36,7 +36,7 @@ def test_a_damaged_record_is_set_aside_and_said(tmp_path: Path, damage: bytes) -
     record = ClockRecord(directory, now=lambda: 10.0)
     warning = record.load()
     assert warning is not None
-    assert "was damaged" in warning
+    assert "corrupt" in warning
     aside = list(directory.quarantine_area.iterdir())
     assert [path.read_bytes() for path in aside] == [damage]
     assert ClockRecord(directory).load() is None

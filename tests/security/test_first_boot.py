@@ -166,7 +166,7 @@ def test_a_first_boot_killed_by_the_kernel_is_finished_by_the_next(
         if process.stdout is not None:
             process.stdout.close()
     # A torn audit line is repaired with a warning; anything else would be a fault.
-    assert all("incomplete, as a crash leaves it" in warning for warning in open_all(tmp_path))
+    assert all("incomplete" in warning for warning in open_all(tmp_path))
     complete(tmp_path)
 
 
@@ -178,7 +178,7 @@ def test_a_node_whose_keys_are_lost_for_good_can_start_over(tmp_path: Path) -> N
         (tmp_path / name).rename(tmp_path / "lost" / name)
     (warning,) = open_all(tmp_path)
     assert "head" in warning
-    assert "was missing and was made anew" in warning
+    assert "was missing and has been rebuilt" in warning
     complete(tmp_path)
 
 

@@ -126,7 +126,7 @@ async def test_a_failed_renewal_is_reported_once_and_tried_again(
         await security.run_maintenance()
         assert await health(security) is HealthState.HEALTHY
     assert [r.message for r in caplog.records if r.levelno == logging.ERROR] == [
-        "Cannot renew keys and certificates; it is tried again every minute."
+        "cannot renew keys and certificates; retrying every minute"
     ]
 
 
@@ -138,7 +138,7 @@ async def test_a_clock_set_back_a_little_is_a_warning(tmp_path: Path, wall: Wall
     async with running(tmp_path) as (security, node):
         assert await health(security) is HealthState.HEALTHY
     (said,) = node.said
-    assert said.startswith("The clock was set back: it is 2 days behind the newest time")
+    assert said.startswith("The clock was set back: it is 2 days behind")
     assert "clock-set-back" in said
 
 
@@ -276,7 +276,7 @@ async def test_an_audit_log_that_cannot_be_written_degrades_the_node_and_does_no
         found = await security.health_check(HealthDepth.SHALLOW)
         assert found.state is HealthState.DEGRADED
         assert "the disk is full" in found.message
-    assert "Cannot keep a record of this boot." in caplog.messages
+    assert "cannot record the node start" in caplog.messages
 
 
 async def test_the_component_starts_again_after_a_stop(tmp_path: Path) -> None:

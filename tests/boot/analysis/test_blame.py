@@ -41,12 +41,12 @@ def test_the_most_expensive_comes_first() -> None:
 def test_text_names_attempts_fallback_and_what_was_never_entered() -> None:
     text = blame.as_text(retried_report())
     assert "degraded, 3 attempts, fallback took 10.0 ms" in text
-    assert "never entered: api, monitoring, ready_signal" in blame.as_text(failed_report())
+    assert "never started: api, monitoring, ready_signal" in blame.as_text(failed_report())
 
 
 def test_text_of_a_boot_that_entered_nothing_says_so() -> None:
     report = small_report(components=[], phases=[])
-    assert "no component was entered" in blame.as_text(report)
+    assert "no component was started" in blame.as_text(report)
 
 
 def test_json_holds_the_same_figures() -> None:

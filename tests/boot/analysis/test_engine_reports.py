@@ -101,7 +101,7 @@ async def test_a_fallback_is_drawn_and_the_change_is_found(autojump_clock: objec
     [change] = [one for one in diff.changes(whole, less) if one.name == "cache"]
     assert "state" in change.flags
     svg = plot.as_svg(less)
-    assert "on its fallback" in svg
+    assert "using its fallback" in svg
     assert "cache, attempt 1: failed" in svg
 
 
@@ -119,5 +119,5 @@ async def test_the_path_of_a_failed_boot_ends_with_what_failed(autojump_clock: o
         ]
     )
     assert critical_path.names(report) == ["security", "database"]
-    assert "never entered: api" in blame.as_text(report)
+    assert "never started: api" in blame.as_text(report)
     assert "failed after 200.0 ms (database)" in plot.as_svg(report)

@@ -68,7 +68,7 @@ def test_bars_show_waiting_working_sleeping_failing_and_the_fallback() -> None:
     assert "cache, attempt 1: failed after 50.0 ms, cannot reach the cache" in found
     assert "cache slept 1.000 s before attempt 2" in found
     assert "cache, attempt 3: timeout after 50.0 ms, cannot reach the cache" in found
-    assert "cache began to serve on its fallback in 10.0 ms" in found
+    assert "cache started its fallback in 10.0 ms" in found
     assert "security, attempt 1: ready after 9.0 ms" in found
 
 
@@ -136,4 +136,4 @@ def test_an_axis_has_between_four_and_eleven_ticks_at_round_numbers(span: float)
 
 def test_a_boot_that_has_only_begun_can_be_drawn() -> None:
     report = Report(EngineView("x", 1, 0.0).report())
-    assert "Boot x: starting, not over yet" in texts(drawn(report))
+    assert "Boot x: starting, still in progress" in texts(drawn(report))

@@ -134,7 +134,7 @@ async def test_a_log_that_was_made_anew_between_two_starts_is_reported_once(
     assert before[0][1] in told.getMessage()
     ((anchor, why),) = node.anchors.conflicts.items()
     assert (anchor.seq, anchor.hash) == before[0]
-    assert "made anew" in why
+    assert "rewritten" in why
     (recorded,) = [r for r in records(node.directory) if r["action"] == "audit.anchor_conflict"]
     assert recorded["outcome"] == "failure"
     assert recorded["details"]["anchored"] == anchor.hash
@@ -159,7 +159,7 @@ async def test_a_log_that_ends_before_its_newest_anchor_is_reported(node: Node) 
     cut(node.directory, 1)
     node.start()
     await node.anchors.add_checkpoint()
-    assert ["its end was cut off" in why for why in node.anchors.conflicts.values()] == [True]
+    assert ["truncated" in why for why in node.anchors.conflicts.values()] == [True]
 
 
 async def test_a_record_that_went_because_it_was_old_contradicts_nothing(node: Node) -> None:

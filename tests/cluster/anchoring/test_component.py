@@ -137,7 +137,7 @@ async def test_a_database_that_is_away_is_warned_of_once_and_degrades_after_thre
         await pass_seconds(MAX_MISSED_INTERVALS * INTERVAL)
         state, message = await node.health()
         assert state is HealthState.DEGRADED
-        assert "was not anchored for" in message
+        assert "not been anchored" in message
         assert "connection refused" in message
         assert len([record for record in caplog.records if record.levelname == "WARNING"]) == 1
         node.table.away = False

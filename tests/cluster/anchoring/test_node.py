@@ -118,10 +118,10 @@ def test_a_rewritten_or_shortened_log_is_found_by_its_anchors_and_an_untouched_o
         machine.run("token", "create", "secretly", "--role", "viewer")
         wait_until(lambda: machine.anchored() == machine.last_seq())
         shown = machine.run("audit", "verify", "--anchors")
-        assert "up to there nobody has rewritten the log" in shown
+        assert "unmodified" in shown
         listed = machine.run("audit", "anchors")
         assert str(machine.anchored()) in listed
-        assert "lets the nodes" not in listed
+        assert "allows nodes" not in listed
         anchors.write_text(machine.run("audit", "anchors", "--json"))
         newest = json.loads(anchors.read_text())["anchors"][0]
         machine.run("token", "create", "later", "--role", "viewer")
@@ -138,25 +138,25 @@ def test_a_rewritten_or_shortened_log_is_found_by_its_anchors_and_an_untouched_o
         return copy
 
     held = ("--anchors", str(anchors))
-    assert "Nothing was changed" in machine.run("audit", "verify", *held)
+    assert "No tampering found" in machine.run("audit", "verify", *held)
     copy = copied(lambda directory: rewrite(directory, scrub))
-    assert "Nothing was changed" in machine.run("audit", "verify", data=copy)
+    assert "No tampering found" in machine.run("audit", "verify", data=copy)
     shown = machine.run("audit", "verify", *held, data=copy, fails=1)
-    assert f"anchor of record {newest['seq']}: the log has the hash " in shown
+    assert f"anchor of record {newest['seq']}: the record has hash " in shown
     assert f"{newest['hash']} was anchored at {newest['recorded']}" in shown
     evidence = ("audit", "verify", "--path", str(copy / "audit"))
     assert newest["hash"] in machine.run(*evidence, *held, fails=1)
     copy = copied(lambda directory: cut(directory, 2))
-    assert "Nothing was changed" in machine.run("audit", "verify", data=copy)
+    assert "No tampering found" in machine.run("audit", "verify", data=copy)
     shown = machine.run("audit", "verify", *held, data=copy, fails=1)
-    assert "the log ends with record 2" in shown
+    assert "ends at record 2" in shown
 
     before = machine.psql("SELECT * FROM audit_anchor ORDER BY seq")
     rewrite(DataDirectory(machine.data), scrub)
     with machine.start() as node:
         node.wait_ready()
-        assert node.wait_log("The audit log does not fit what was anchored")["level"] == "error"
-        wait_until(lambda: "does not fit its anchor" in machine.run("health"), every=0.2)
+        assert node.wait_log("the audit log does not match its anchor")["level"] == "error"
+        wait_until(lambda: "does not match its anchor" in machine.run("health"), every=0.2)
         wait_until(lambda: machine.anchored() == machine.last_seq())
         machine.run("audit", "verify", "--anchors", fails=1)
         assert node.stop() == 0
@@ -175,10 +175,10 @@ def test_a_node_goes_on_while_the_database_is_away_and_anchors_again_afterwards(
         machine.server.kill()
         # A token of the node's own; the change is recorded by the node, and would be anchored.
         machine.run("certificate", "renew")
-        node.wait_log("The audit log is not anchored in the database")
+        node.wait_log("cannot anchor the audit log")
         assert "degraded" in machine.run("status")
         machine.server.start()
-        node.wait_log("The audit log is anchored in the database again")
+        node.wait_log("audit log anchoring has recovered")
         assert machine.anchored() > anchored
         machine.server.kill()
         machine.run("certificate", "renew")
@@ -217,7 +217,7 @@ def test_backup_migration_and_restoration_are_the_owners_and_anchors_survive_the
     machine.psql("DROP TABLE audit_anchor; UPDATE alembic_version SET version_num = '0003'")
     refused = machine.run("database", "migrate", fails=1)
     assert "permission denied" in refused
-    assert "have it run what changes tables" in refused
+    assert "novacron database migrate" in refused
     machine.run("database", "migrate", config=machine.owner)
     assert machine.psql("SELECT count(*) FROM audit_anchor") == "0"
     assert "permission denied" in machine.run("database", "restore", str(backup), "--yes", fails=1)

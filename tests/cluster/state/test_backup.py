@@ -103,11 +103,11 @@ FILE = backup_file.encode(Backup("cluster", 1.0, "", {"c/a/b": b"\xff"}))
 @pytest.mark.parametrize(
     ("data", "says"),
     [
-        (b"", "was not made by"),
-        (b"\xef\xbb\xbf" + FILE, "was not made by"),
+        (b"", "not created by"),
+        (b"\xef\xbb\xbf" + FILE, "not created by"),
         (FILE[:-1], "checksum"),
         (FILE[:30] + bytes([FILE[30] ^ 1]) + FILE[31:], "checksum"),
-        (FILE.replace(b"\n", b"\r\n"), "copied as text"),
+        (FILE.replace(b"\n", b"\r\n"), "checksum mismatch"),
         (FILE.replace(b" 1\n", b" 2\n", 1), "newer format 2"),
     ],
     ids=["empty", "bom", "short", "flipped", "crlf", "newer"],

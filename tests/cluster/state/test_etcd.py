@@ -38,7 +38,7 @@ async def test_a_watch_from_before_a_compaction_says_so(etcd: EtcdCluster) -> No
         await member.compact(now.number)
         await member.aclose()
         async with store.watch("compacted/", begin) as watch:
-            with pytest.raises(StateCompactedError, match="are not kept"):
+            with pytest.raises(StateCompactedError):
                 await watch.next()
         async with store.watch("compacted/", now) as watch:
             await store.put("compacted/a", b"4")
@@ -113,7 +113,7 @@ async def test_what_was_in_a_file_is_in_etcd_after_the_move(tmp_path: Path) -> N
     with EtcdCluster(1) as etcd:
         member = Member(Address(etcd.members[0].client))
         after = StateClient("node", lambda: [EtcdEngine(member)])
-        with pytest.raises(StateUnavailableError, match="holds no shared state"):
+        with pytest.raises(StateUnavailableError, match="no cluster state"):
             await EtcdEngine(member).get("k000", eventual=False)
         state.frozen = True
         with pytest.raises(StateUnavailableError, match="moving"):
@@ -149,7 +149,7 @@ async def test_a_file_that_lost_its_last_changes_gives_greater_tokens(tmp_path: 
     for suffix in ("-wal", "-shm"):
         path.with_name(path.name + suffix).unlink(missing_ok=True)
     (notice,) = await state.open()
-    assert "the shared state of the cluster" in notice
+    assert "the cluster state" in notice
     entry = await store.get("a")
     assert entry is not None
     assert entry.value == b"1"

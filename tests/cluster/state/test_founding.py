@@ -137,7 +137,7 @@ async def test_the_copy_wins_over_a_restored_only_voter(tmp_path: Path) -> None:
 
         await first.start(nursery, second)
         await until(lambda: "cluster recover" in first.service.health_problem)
-        with pytest.raises(VoterRefusedError, match="still has the shared state"):
+        with pytest.raises(VoterRefusedError, match="still has the cluster state"):
             await bootstrap.start_over(first.service, others_stay_off=True)
         await recover(second.service, others_stay_off=True)
         entry = await first.service.store.get("a", within=60)
@@ -236,7 +236,7 @@ async def test_a_wiped_external_etcd_gets_no_second_state(tmp_path: Path) -> Non
             await node.service.external[0].member.ask("kv/deleterange", everything)
             await node.service.external[0].member.aclose()
             await node.start(nursery)
-            with pytest.raises(StateUnavailableError, match="holds no shared state"):
+            with pytest.raises(StateUnavailableError, match="no cluster state"):
                 await node.service.store.get("c/things/a", within=0.5)
             assert "--start-over" in (await cluster_status(node.service))["why"]
             await bootstrap.start_over(node.service, others_stay_off=True)

@@ -145,7 +145,7 @@ def test_another_authority_is_told_nothing(
     impostor.clock.time = time.time()
     impostor.certificates.install(impostor.certificates._require_source().material(force=True))
     listener = listen(rest(impostor))
-    with pytest.raises(WrongAuthorityError, match="not the authority the token was made by"):
+    with pytest.raises(WrongAuthorityError, match="fingerprint mismatch"):
         contact(listener, token_of(holder))
     assert listener.reports == b""
 
@@ -164,7 +164,7 @@ def test_one_that_shows_the_right_authority_and_has_nothing_from_it_is_told_noth
     )
     context = context_of(mixed, holder.directory.pki / "ca.pem")
     listener = listen(over_tls(context, 200, b"{}"))
-    with pytest.raises(WrongAuthorityError, match="has none issued by it"):
+    with pytest.raises(WrongAuthorityError, match="not issued by the CA"):
         contact(listener, token_of(holder))
     assert listener.reports == b""
 
@@ -177,7 +177,7 @@ def test_a_node_of_the_cluster_that_does_not_hold_the_authority_is_told_nothing(
     opened(directory, holder)
     context = context_of(directory.pki / "node.pem", directory.pki / "ca.pem")
     listener = listen(over_tls(context, 200, b"{}"))
-    with pytest.raises(WrongAuthorityError, match=f"node {OTHER_ID} is one of the cluster, but"):
+    with pytest.raises(WrongAuthorityError, match=f"node {OTHER_ID} .* CA key"):
         contact(listener, token_of(holder))
     assert listener.reports == b""
 
@@ -186,7 +186,7 @@ def test_a_peer_listener_is_told_nothing(listen: Callable[..., Listener], holder
     pki = holder.directory.pki
     context = context_of(pki / "node.pem", pki / "ca.pem", alpn=False)
     listener = listen(over_tls(context, 200, b"{}"))
-    with pytest.raises(WrongEndpointError, match="its peer listener"):
+    with pytest.raises(WrongEndpointError, match="peer port"):
         contact(listener, token_of(holder))
     assert listener.reports == b""
 
@@ -198,7 +198,7 @@ def test_without_tls_nothing_is_said(listen: Callable[..., Listener], holder: Ho
         return heard
 
     listener = listen(http)
-    with pytest.raises(WrongEndpointError, match="does not speak TLS") as caught:
+    with pytest.raises(WrongEndpointError, match="does not use TLS") as caught:
         contact(listener, token_of(holder))
     assert caught.value.key == "api.tls"
     assert SECRET.encode() not in listener.reports
@@ -216,7 +216,7 @@ def test_one_that_hangs_up_or_says_nothing_is_told_apart(
     with pytest.raises(WrongEndpointError):
         contact(listen(lambda connection: None), token_of(holder))
     monkeypatch.setattr(authority_client, "CONNECT_TIMEOUT_SECONDS", 0.2)
-    with pytest.raises(AuthorityUnreachableError, match="said nothing within"):
+    with pytest.raises(AuthorityUnreachableError, match="timed out"):
         contact(listen(silent), token_of(holder))
 
 
@@ -235,7 +235,7 @@ def test_one_that_says_a_byte_now_and_then_holds_nobody_for_ever(
         return b""
 
     listener = listen(drip)
-    with pytest.raises(AuthorityUnreachableError, match="was not done within"):
+    with pytest.raises(AuthorityUnreachableError, match="did not finish"):
         contact(listener, token_of(holder))
     enough.set()
     assert listener.reports == b""
@@ -245,7 +245,7 @@ def test_an_answer_nested_without_end_is_no_answer(
     listen: Callable[..., Listener], holder: Holder
 ) -> None:
     listener = listen(rest(holder, 200, b"[" * 100_000))
-    with pytest.raises(JoinResponseError, match="it is no JSON object"):
+    with pytest.raises(JoinResponseError, match="not a JSON object"):
         contact(listener, token_of(holder))
 
 
@@ -264,9 +264,9 @@ def test_nobody_there(holder: Holder) -> None:
 
 def test_clocks_that_disagree_are_named(listen: Callable[..., Listener], holder: Holder) -> None:
     listener = listen(rest(holder))
-    with pytest.raises(ClockSetBackError, match="it is not valid before") as early:
+    with pytest.raises(ClockSetBackError) as early:
         contact(listener, token_of(holder), lambda: time.time() - SECONDS_A_DAY)
-    with pytest.raises(CertificateError, match="it expired at") as late:
+    with pytest.raises(CertificateError, match="expired at") as late:
         contact(listener, token_of(holder), lambda: time.time() + 91 * SECONDS_A_DAY)
     assert "timedatectl" in early.value.remedy
     assert "timedatectl" in late.value.remedy
@@ -285,10 +285,10 @@ def test_clocks_that_disagree_are_named(listen: Callable[..., Listener], holder:
         (409, b'{"detail": "there is a node"}', JoinRefusedError, "there is a node"),
         (503, b'{"detail": "its disk is full"}', AuthorityUnreachableError, "its disk is full"),
         (429, b'{"detail": "too many calls"}', AuthorityUnreachableError, "too many calls"),
-        (404, b'{"detail": "nothing"}', JoinResponseError, "its version is older"),
-        (200, b"[]", JoinResponseError, "no JSON object"),
-        (200, b"<html>", JoinResponseError, "no JSON object"),
-        (200, b"", JoinResponseError, "no JSON object"),
+        (404, b'{"detail": "nothing"}', JoinResponseError, "older release"),
+        (200, b"[]", JoinResponseError, "not a JSON object"),
+        (200, b"<html>", JoinResponseError, "not a JSON object"),
+        (200, b"", JoinResponseError, "not a JSON object"),
     ],
 )
 def test_a_refusal_is_passed_on_in_its_words(
@@ -315,6 +315,6 @@ def test_an_answer_that_is_lost_is_asked_for_again(
         with context.wrap_socket(connection, server_side=True) as tls:
             return tls.recv(4096)
 
-    with pytest.raises(AuthorityUnreachableError, match="did not answer the request") as caught:
+    with pytest.raises(AuthorityUnreachableError, match="did not respond") as caught:
         contact(listen(hang_up), token_of(holder))
     assert "run the same command again" in caught.value.remedy

@@ -150,13 +150,13 @@ def test_a_voter_takes_only_ledger_entries_that_the_ca_key_has_signed(
     assert entry in nodes[1].security.issuer().ledger.read()
 
 
-@pytest.mark.parametrize(("hsm", "why"), [(True, "an HSM protects"), (False, "external etcd")])
+@pytest.mark.parametrize(("hsm", "why"), [(True, "HSM"), (False, "external etcd")])
 async def test_a_key_that_stays_is_named_as_a_single_point_of_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hsm: bool, why: str
 ) -> None:
     first = opened(1, tmp_path)
     monkeypatch.setattr(type(first.security), "master_key_in_hsm", hsm)
-    keys = key_exchange(first, SimpleNamespace(outside=["etcd"]))
+    keys = key_exchange(first, SimpleNamespace(external=["etcd"]))
     with pytest.raises(NotAuthorityError, match="HSM" if hsm else "no etcd"):
         await keys.handle_key_request(cast(Any, SimpleNamespace(node_id=THIRD)))
     network: Any = SimpleNamespace(nodes=lambda: [{"node_id": first.id, "name": "node-a"}])

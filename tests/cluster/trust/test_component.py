@@ -261,14 +261,14 @@ async def test_a_renewal_that_nobody_grants_says_who_was_asked_and_is_no_alarm_a
         await first.stop()
         first.network = None
         await until(lambda: second.network.session(first.id) is None)
-        with pytest.raises(RenewalError, match="has no session with the one that does"):
+        with pytest.raises(RenewalError, match="not connected"):
             await third.trust.renew()
         assert (await third.trust.health_check(HealthDepth.SHALLOW)).state is HealthState.HEALTHY
         material = third.security.certificates.material
         third.security.now = lambda: material.not_after - 3600.0
         health = await third.trust.health_check(HealthDepth.SHALLOW)
         assert health.state is HealthState.DEGRADED
-        assert "is not renewed" in health.message
+        assert "cannot renew" in health.message
 
 
 async def test_one_node_cannot_be_renewed_as_another(tmp_path: Path) -> None:

@@ -137,7 +137,7 @@ def test_of_two_who_use_a_token_at_once_one_is_issued_a_certificate(holder: Hold
 
 def test_a_nodes_id_stays_one_keys_until_it_is_revoked_or_expires(holder: Holder) -> None:
     holder.join(OTHER_ID)
-    with pytest.raises(JoinConflictError, match=f"there is a node {OTHER_ID} already"):
+    with pytest.raises(JoinConflictError, match=f"{OTHER_ID} already exists"):
         holder.join(OTHER_ID)
     with pytest.raises(JoinConflictError, match="cannot join itself"):
         holder.join(NODE_ID)
@@ -158,10 +158,10 @@ def test_a_token_that_names_the_node_lets_it_come_back_with_another_key(holder: 
 def test_a_key_that_was_revoked_or_is_another_nodes_is_refused(holder: Holder) -> None:
     key, _ = new_key()
     holder.issuer.join(holder.token(), create_csr(key, OTHER_ID, ()))
-    with pytest.raises(JoinConflictError, match=f"its key is that of node {OTHER_ID}"):
+    with pytest.raises(JoinConflictError, match=f"belongs to node {OTHER_ID}"):
         holder.issuer.join(holder.token(), create_csr(key, THIRD_ID, ()))
     holder.issuer.revoke(OTHER_ID)
-    with pytest.raises(RequestRefusedError, match="a certificate for its key was revoked"):
+    with pytest.raises(RequestRefusedError, match="key was revoked"):
         holder.issuer.join(holder.token(), create_csr(key, OTHER_ID, ()))
 
 
@@ -186,7 +186,7 @@ def test_an_address_is_one_name_however_it_is_written(holder: Holder) -> None:
     for name, refused in spelled:
         token = holder.token()
         if refused is not None:
-            with pytest.raises(refused, match="is an address"):
+            with pytest.raises(refused, match="is an IP address"):
                 holder.issuer.join(token, signed(own, name))
             continue
         grant = holder.issuer.join(token, signed(own, name))
@@ -202,7 +202,7 @@ def test_a_renewal_needs_no_token_and_takes_a_new_key(holder: Holder) -> None:
     holder.clock.time += 2 * SECONDS_A_DAY
     # Repeated by whoever has seen it: what it was answered then.
     assert holder.issuer.renew(OTHER_ID, first.serial, request) == second
-    with pytest.raises(RequestRefusedError, match=f"it is for node {THIRD_ID}"):
+    with pytest.raises(RequestRefusedError, match=f"is for node {THIRD_ID}"):
         holder.issuer.renew(OTHER_ID, first.serial, request_for(THIRD_ID))
     holder.issuer.revoke(first.serial)
     with pytest.raises(RequestRefusedError, match="is revoked"):

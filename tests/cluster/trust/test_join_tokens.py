@@ -46,12 +46,12 @@ def test_a_token_carries_the_authoritys_hash_which_is_not_shown_to_anybody(
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        ("", "it is empty"),
-        ("nct_0123456789abcdef_" + "x" * 43, "it is an API token"),
-        ("ncj_0123456789abcdef_" + "x" * 43, "not copied whole"),
-        ("ncj_0123456789abcdef_" + "x" * 43 + "_" + HASH[:-1], "not copied whole"),
-        ("hello", "does not have the form"),
-        ("ncj_0123456789abcdef_" + "x" * 43 + "_" + HASH.upper(), "not copied whole"),
+        ("", "empty"),
+        ("nct_0123456789abcdef_" + "x" * 43, "API token"),
+        ("ncj_0123456789abcdef_" + "x" * 43, "truncated"),
+        ("ncj_0123456789abcdef_" + "x" * 43 + "_" + HASH[:-1], "truncated"),
+        ("hello", "expected the form"),
+        ("ncj_0123456789abcdef_" + "x" * 43 + "_" + HASH.upper(), "truncated"),
     ],
 )
 def test_what_is_no_join_token_is_told_apart_and_not_repeated(text: str, why: str) -> None:
@@ -87,7 +87,7 @@ def test_a_token_works_once_and_again_for_the_same_key(
     # In this process and in any other, before and after a restart.
     for seen in (tokens, JoinTokens(directory, now=clock)):
         for node, key in ((NODE_ID, OTHER_KEY), (OTHER_ID, KEY), (OTHER_ID, OTHER_KEY)):
-            with pytest.raises(JoinTokenError, match=f"used already, by node {NODE_ID}"):
+            with pytest.raises(JoinTokenError, match=f"already used by node {NODE_ID}"):
                 seen.claim_blocking(id, node, key)
         assert seen.authenticate(secret).name == id
     assert tokens.list()[0]["state"] == "used"
@@ -127,28 +127,28 @@ def test_an_expired_or_revoked_token_says_so_to_who_knows_it_and_to_nobody_else(
     other, other_secret = tokens.create_blocking()
     tokens.revoke_blocking(other)
     clock.time += 600
-    with pytest.raises(JoinTokenError, match="it expired at"):
+    with pytest.raises(JoinTokenError, match="expired at"):
         tokens.authenticate(secret)
-    with pytest.raises(JoinTokenError, match="it expired at"):
+    with pytest.raises(JoinTokenError, match="expired at"):
         tokens.claim_blocking(id, NODE_ID, KEY)
-    with pytest.raises(JoinTokenError, match="it was revoked at"):
+    with pytest.raises(JoinTokenError, match="revoked at"):
         tokens.authenticate(other_secret)
-    with pytest.raises(JoinTokenError, match="given out no such token"):
+    with pytest.raises(JoinTokenError, match="did not issue"):
         tokens.authenticate(f"ncj_{id}_{'x' * 43}")
 
 
 def test_a_token_that_was_guessed_at_is_void(tokens: JoinTokens) -> None:
     id, secret = tokens.create_blocking()
     for number in range(MAX_FAILED_ATTEMPTS):
-        with pytest.raises(JoinTokenError, match="no such token"):
+        with pytest.raises(JoinTokenError, match="did not issue"):
             tokens.authenticate(f"ncj_{id}_{number:043d}")
-    with pytest.raises(JoinTokenError, match="somebody has tried 10 wrong secrets"):
+    with pytest.raises(JoinTokenError, match="locked after 10"):
         tokens.authenticate(secret)
 
 
 def test_a_token_for_one_node_lets_no_other_in(tokens: JoinTokens) -> None:
     id, _ = tokens.create_blocking(node_id=NODE_ID)
-    with pytest.raises(JoinTokenError, match=f"it is for node {NODE_ID}") as caught:
+    with pytest.raises(JoinTokenError, match=f"is for node {NODE_ID}") as caught:
         tokens.claim_blocking(id, OTHER_ID, KEY)
     assert f"--node-id {OTHER_ID}" in caught.value.remedy
     assert tokens.claim_blocking(id, NODE_ID, KEY).used_by == NODE_ID
@@ -171,7 +171,7 @@ def test_with_a_damaged_file_nobody_joins_and_nothing_is_overwritten(tokens: Joi
     tokens.path.write_bytes(damaged)
     with pytest.raises(JoinTokenError):
         tokens.authenticate(secret)
-    with pytest.raises(TokenInvalidError, match="its checksum does not match"):
+    with pytest.raises(TokenInvalidError, match="checksum mismatch"):
         tokens.claim_blocking(id, NODE_ID, KEY)
     with pytest.raises(TokenInvalidError):
         tokens.create_blocking()

@@ -141,7 +141,7 @@ def test_an_expired_certificate_says_that_the_node_has_to_join_again(
     grant_to(holder, directory)
     opened(directory, holder)
     holder.clock.time += 91 * SECONDS_A_DAY
-    with pytest.raises(CertificateError, match="it expired at") as caught:
+    with pytest.raises(CertificateError, match="expired at") as caught:
         opened(directory, holder)
     assert "novacron join" in caught.value.remedy
     assert f"--node-id {OTHER_ID}" in caught.value.remedy
@@ -187,7 +187,7 @@ def test_a_new_authoritys_certificate_is_taken_only_with_the_same_key(
     joined = mine.joined
     assert joined is not None
     stranger = Holder(tmp_path / "stranger")
-    with pytest.raises(CertificateError, match="not of the authority that this node has joined"):
+    with pytest.raises(CertificateError, match="does not belong to the CA"):
         joined.install_authority((stranger.directory.pki / "ca.pem").read_bytes())
     assert not joined.install_authority((holder.directory.pki / "ca.pem").read_bytes())
     later = holder.issuer.authority.ensure_certificate(
@@ -208,7 +208,7 @@ def test_outside_certificates_go_before_a_join(tmp_path: Path, holder: Holder) -
     mine = Certificates(
         directory, SecuritySettings(certificate="/nowhere"), keyring, (), now=holder.clock
     )
-    with pytest.raises(CertificateError, match="certificates from outside"):
+    with pytest.raises(CertificateError, match="external certificates"):
         mine.open(OTHER_ID)
 
 
@@ -238,7 +238,7 @@ def test_names_that_no_certificate_can_have_are_refused_before_anything_is_sent(
     token = JoinTokenText("0" * 16, "ncj_…", "0" * 64)
     for names, why in (
         (["bücher.example"], "'bücher.example' is no host name"),
-        ([f"n{i}.example" for i in range(20)], "it would be for 23 names, and 16 are the most"),
+        ([f"n{i}.example" for i in range(20)], "23 names exceed the limit of 16"),
     ):
         with pytest.raises(RequestRefusedError, match=why):
             join(DataDirectory(tmp_path), Settings(), ("192.0.2.1", 7400), token, names=names)

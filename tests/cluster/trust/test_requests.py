@@ -38,28 +38,28 @@ def test_what_a_node_asks_for_is_what_the_authority_reads() -> None:
 @pytest.mark.parametrize(
     ("data", "why"),
     [
-        (b"", "no PEM certificate request"),
+        (b"", "not a valid PEM"),
         (b"x" * 20_000, "larger than"),
-        (signed(), "it names nobody"),
-        (signed(x509.DNSName("a.example")), "not exactly one name"),
-        (signed(OWN, x509.UniformResourceIdentifier(NODE_URI + OTHER_ID)), "not exactly one name"),
-        (signed(OWN, x509.UniformResourceIdentifier(AUTHORITY_URI)), "not exactly one name"),
-        (signed(x509.UniformResourceIdentifier(AUTHORITY_URI)), "not exactly one name"),
-        (signed(x509.UniformResourceIdentifier(NODE_ID)), "not exactly one name"),
-        (signed(x509.UniformResourceIdentifier(NODE_URI + NODE_ID.upper())), "not exactly one"),
-        (signed(x509.UniformResourceIdentifier(NODE_URI + "x")), "not exactly one name"),
-        (signed(OWN, x509.DNSName("*.example")), "is no host's name"),
-        (signed(OWN, x509.DNSName("a..example")), "is no host's name"),
-        (signed(OWN, x509.DNSName("a.example.")), "is no host's name"),
-        (signed(OWN, x509.DNSName("a b")), "is no host's name"),
-        (signed(OWN, x509.DNSName("2001:db8:0::7")), "is an address, and asked for as a host's"),
-        (signed(OWN, x509.DNSName("2001:db8::7%eth0")), "is an address, and asked for as a host's"),
-        (signed(OWN, x509.DNSName("192.0.2.7")), "is an address, and asked for as a host's"),
-        (signed(OWN, x509.RFC822Name("a@example")), "neither a host's nor a node's"),
-        (signed(OWN, x509.IPAddress(ipaddress.ip_network("192.0.2.0/24"))), "neither a host's"),
+        (signed(), "no subject alternative names"),
+        (signed(x509.DNSName("a.example")), "exactly one URI"),
+        (signed(OWN, x509.UniformResourceIdentifier(NODE_URI + OTHER_ID)), "exactly one URI"),
+        (signed(OWN, x509.UniformResourceIdentifier(AUTHORITY_URI)), "exactly one URI"),
+        (signed(x509.UniformResourceIdentifier(AUTHORITY_URI)), "exactly one URI"),
+        (signed(x509.UniformResourceIdentifier(NODE_ID)), "exactly one URI"),
+        (signed(x509.UniformResourceIdentifier(NODE_URI + NODE_ID.upper())), "exactly one URI"),
+        (signed(x509.UniformResourceIdentifier(NODE_URI + "x")), "exactly one URI"),
+        (signed(OWN, x509.DNSName("*.example")), "invalid host name"),
+        (signed(OWN, x509.DNSName("a..example")), "invalid host name"),
+        (signed(OWN, x509.DNSName("a.example.")), "invalid host name"),
+        (signed(OWN, x509.DNSName("a b")), "invalid host name"),
+        (signed(OWN, x509.DNSName("2001:db8:0::7")), "requested as a DNS name"),
+        (signed(OWN, x509.DNSName("2001:db8::7%eth0")), "requested as a DNS name"),
+        (signed(OWN, x509.DNSName("192.0.2.7")), "requested as a DNS name"),
+        (signed(OWN, x509.RFC822Name("a@example")), "unsupported type"),
+        (signed(OWN, x509.IPAddress(ipaddress.ip_network("192.0.2.0/24"))), "unsupported type"),
         (signed(OWN, *(x509.DNSName(f"n{i}.example") for i in range(17))), "17 host names"),
-        (signed(OWN, key=ed25519.Ed25519PrivateKey.generate()), "not ECDSA"),
-        (signed(OWN, key=rsa.generate_private_key(65537, 2048)), "not ECDSA"),
+        (signed(OWN, key=ed25519.Ed25519PrivateKey.generate()), "must be ECDSA"),
+        (signed(OWN, key=rsa.generate_private_key(65537, 2048)), "must be ECDSA"),
         (signed(OWN, key=ec.generate_private_key(ec.SECP521R1())), "P-256 or P-384"),
     ],
 )
@@ -73,5 +73,5 @@ def test_a_request_that_somebody_changed_is_refused() -> None:
     der = x509.load_pem_x509_csr(signed(OWN)).public_bytes(serialization.Encoding.DER)
     changed = der.replace(NODE_ID.encode(), OTHER_ID.encode())
     pem = x509.load_der_x509_csr(changed).public_bytes(serialization.Encoding.PEM)
-    with pytest.raises(RequestRefusedError, match="not signed by the key it is for"):
+    with pytest.raises(RequestRefusedError, match="signature"):
         check_csr(pem)

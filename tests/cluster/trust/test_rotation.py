@@ -110,7 +110,7 @@ async def test_no_valid_peer_is_refused_while_one_authority_takes_the_place_of_a
         from tests.security.issuing import der
 
         for node in (first, second, visitor):
-            with pytest.raises(PeerRejectedError, match="one that this cluster had before"):
+            with pytest.raises(PeerRejectedError, match="retired CA"):
                 node.security.certificates.identify(der(load_certificates(stolen, "", "")[0]))
         assert not list(first.directory.pki.glob("ca-*.key"))
         assert not (first.directory.pki / "rotation.json").exists()
@@ -134,7 +134,7 @@ async def test_a_node_that_missed_all_but_the_end_is_served_and_catches_up(tmp_p
         await step(first, "issue")
         new = (await trusting(2, first, second))[0]
         await until(lambda: issuers(second) == issuers(first) == {new})
-        with pytest.raises(RotationError, match=f"node {third.id}: it has not said that it trusts"):
+        with pytest.raises(RotationError, match=f"node {third.id}: has not acknowledged"):
             await step(first, "finish")
         # It knows the old authority alone, and everybody shows certificates of the new one.
         await third.start(nursery, second)
@@ -159,7 +159,7 @@ async def test_a_node_that_missed_it_all_is_told_to_join_again_and_can(tmp_path:
         await until(lambda: bool(third.network.rejection_reason))
         health = await third.trust.health_check(HealthDepth.SHALLOW)
         assert health.state is HealthState.DEGRADED
-        assert "was replaced while this node was away" in health.message
+        assert "CA was replaced" in health.message
         assert f"--node-id {third.id}" in health.message
         (seed,) = third.network._seeds
         await until(lambda: "novacron join HOST" in (seed.last_error or ""))
@@ -181,7 +181,7 @@ async def test_a_running_node_that_was_left_behind_is_shut_out_and_told_so(
         await step(first, "issue")
         await trusting(2, third, second)
         await until(lambda: second.security.certificates.material.issuer == _new(first))
-        with pytest.raises(RotationError, match=f"node {third.id}: it "):
+        with pytest.raises(RotationError, match=f"node {third.id}: has not "):
             await step(first, "finish")
         await step(first, "finish", force=True)
         await trusting(3, first, second)
@@ -189,7 +189,7 @@ async def test_a_running_node_that_was_left_behind_is_shut_out_and_told_so(
         await until(lambda: bool(third.network.rejection_reason))
         health = await third.trust.health_check(HealthDepth.SHALLOW)
         assert health.state is HealthState.DEGRADED
-        assert "was replaced while this node was away" in health.message
+        assert "CA was replaced" in health.message
 
 
 def _new(node: TrustNode) -> str:
@@ -204,7 +204,7 @@ async def test_an_aborted_rotation_leaves_everything_as_it_was(tmp_path: Path) -
     async with chain(tmp_path) as ((first, second, third), _):
         (old,) = first.security.certificates.authority_hashes()
         serial = third.security.certificates.material.serial
-        with pytest.raises(RotationError, match="no replacement is going on"):
+        with pytest.raises(RotationError, match="no CA rotation"):
             await step(first, "issue")
         await step(first, "begin")
         await trusting(1, third)
@@ -226,7 +226,7 @@ async def test_an_aborted_rotation_leaves_everything_as_it_was(tmp_path: Path) -
             await trusting(finished, first, second, third)
             assert third.network.session(second.id) is session
         assert third.security.certificates.cluster_hashes()[0] == old
-        with pytest.raises(RotationError, match="no replacement is going on"):
+        with pytest.raises(RotationError, match="no CA rotation"):
             await step(first, "finish")
 
 
@@ -280,14 +280,14 @@ async def test_nobody_reports_for_another_node_nor_takes_a_report_back(tmp_path:
         old = await trio.to_thread.run_sync(signed_report, path, 0)
         await session.request(REPORT, pack(old), within=60)
         ahead = await trio.to_thread.run_sync(signed_report, path, 99)
-        with pytest.raises(RequestFailedError, match="there is no list of authorities 99 yet"):
+        with pytest.raises(RequestFailedError, match="bundle 99 does not exist"):
             await session.request(REPORT, pack(ahead), within=60)
         assert status.read() == before
         # By way of another it is the same; from a node that holds no key it goes on once.
         status.clear()
         await (await third.session(second)).request(REPORT, pack(theirs), within=60)
         assert status.read()[third.id].number == 1
-        with pytest.raises(RequestFailedError, match="does not hold the authority's key"):
+        with pytest.raises(RequestFailedError, match="does not hold the CA key"):
             passed = pack(theirs._replace(passed_on=True))
             await (await third.session(second)).request(REPORT, passed, within=60)
         kept = await trio.to_thread.run_sync(signed_report, path, 2)
@@ -323,13 +323,13 @@ async def test_lists_that_are_older_foreign_unsigned_or_cut_off_change_nothing(
         ahead = document._replace(number=99)
         for lie, why in (
             (old.block(), ""),
-            (foreign._replace(number=99).block(), "has not signed"),
-            (ahead.block(), "has not signed"),
-            (document._replace(signatures={}).block(), "has not signed"),
-            (document._replace(signatures=one_key).block(), "has not signed"),
-            (document.block()[:-40], "cut off"),
+            (foreign._replace(number=99).block(), "missing or invalid"),
+            (ahead.block(), "missing or invalid"),
+            (document._replace(signatures={}).block(), "missing or invalid"),
+            (document._replace(signatures=one_key).block(), "missing or invalid"),
+            (document.block()[:-40], "truncated"),
             (document.block()[:200] + b"!" + document.block()[201:], "damaged"),
-            (b"", "there is none"),
+            (b"", "no bundle"),
             (b"-----BEGIN NOVACRON ROOTS-----\n" + b"A" * 70_000, "too large"),
         ):
             second.network.remove_handler(ROOTS)

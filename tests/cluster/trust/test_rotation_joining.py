@@ -77,7 +77,7 @@ def test_tokens_of_both_authorities_lead_into_the_cluster_until_the_old_one_is_f
     assert mine.joined is not None
     assert mine.joined.renewal_time(mine.material) > NOW
     holder.step("finish")
-    with pytest.raises(WrongAuthorityError, match="was replaced since the token was made"):
+    with pytest.raises(WrongAuthorityError, match="CA key was replaced"):
         join(holder, prepared(tmp_path / "late"), old)
     join(holder, prepared(tmp_path / "later"), new)
 
@@ -94,7 +94,7 @@ def test_a_list_of_authorities_that_the_tokens_has_not_signed_is_refused_at_the_
     document = holder.authority.bundle()
     assert document is not None
     for lie in (foreign, document._replace(cluster="f" * 64).pem().decode()):
-        with pytest.raises(TrustBundleError, match="has not signed"):
+        with pytest.raises(TrustBundleError, match="missing or invalid"):
             join(holder, directory, old, authority=lie)
     assert not (directory.pki / "joined.json").exists()
 
@@ -113,7 +113,7 @@ def test_to_come_back_by_a_token_of_the_new_authority_is_not_to_leave_the_cluste
     stranger = Node(tmp_path / "stranger")
     theirs = [x509.load_der_x509_certificate(each) for each in stranger.peer_chain()]
     for other in (theirs, [*theirs, *presented]):
-        with pytest.raises(NodeInitializedError, match="has joined already"):
+        with pytest.raises(NodeInitializedError, match="already joined"):
             _check_same_cluster(directory, stranger.hashes[0], other, False, NOW)
 
 

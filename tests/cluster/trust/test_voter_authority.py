@@ -158,7 +158,7 @@ async def accepts_a_token_once(early: str, first: Node, second: Node, third: Nod
         for number, voter in enumerate((first, second, third), 11):
             nursery.start_soon(join, voter, number)
     assert len(outcomes) == 1
-    assert all("used already" in why for why in refusals)
+    assert all("already used" in why for why in refusals)
     assert token.split("_", 2)[2][:43] not in json.dumps(
         [record.model_dump() for record in collections.view(JOIN_TOKENS).values()]
     )
@@ -173,7 +173,7 @@ async def replaces_a_reinstalled_host(second: Node, third: Node) -> None:
     with pytest.raises(JoinConflictError, match="is up"):
         await second.token(third.name)
     old, _ = await second.admit(await second.token("web-1"), 20, "192.0.2.20")
-    with pytest.raises(JoinConflictError, match="another address"):
+    with pytest.raises(JoinConflictError, match="different address"):
         await second.admit(await second.token("web-1"), 21, "192.0.2.21")
     unnamed, notes = await second.admit(await second.token(), 22, "web-1", "192.0.2.20")
     assert unnamed.left_out == ("web-1", "192.0.2.20")

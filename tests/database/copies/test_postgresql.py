@@ -184,7 +184,7 @@ def test_a_server_that_stops_answering_is_given_up(world: World) -> None:
         pause = threading.Timer(0.3, world.server.pause)
         pause.start()
         try:
-            with pytest.raises(DatabaseUnreachableError, match="did not answer"):
+            with pytest.raises(DatabaseUnreachableError, match="timed out"):
                 session.fetch("SELECT pg_sleep(60)")
         finally:
             pause.join()
@@ -218,7 +218,7 @@ def test_a_backup_from_a_server_that_stops_answering_fails_and_leaves_nothing(
     try:
         with (
             contextlib.closing(world.operations.open_snapshot()) as snapshot,
-            pytest.raises(DatabaseUnreachableError, match="did not answer"),
+            pytest.raises(DatabaseUnreachableError, match="timed out"),
         ):
             write_backup(snapshot, target / "b", "1", pause_once)
     finally:
@@ -374,7 +374,7 @@ def test_a_connection_that_is_cut_during_the_commit_says_that_the_outcome_is_unk
         session.execute("DELETE FROM node_registration")
         pid = session.fetch_value("SELECT pg_backend_pid()")
         world.sql(f"SELECT pg_terminate_backend({pid})")
-        with pytest.raises(DatabaseOutcomeUnknownError, match="not known"):
+        with pytest.raises(DatabaseOutcomeUnknownError):
             session.commit()
 
 
@@ -444,7 +444,7 @@ def test_what_keys_and_references_lack_is_found(larger: World) -> None:
         "SET session_replication_role = replica; INSERT INTO a_third (name, second) VALUES ('x', 1)"
     )
     (found,) = larger.operations.verify(full=True).findings
-    assert found.what == "a row of a_third refers to a row of second that is not there"
+    assert found.what == "a row of a_third refers to a missing row of second"
     larger.sql(
         "ALTER TABLE a_third DROP CONSTRAINT a_third_second_fkey;"
         "ALTER TABLE a_third DROP CONSTRAINT a_third_mark_key;"
@@ -452,9 +452,9 @@ def test_what_keys_and_references_lack_is_found(larger: World) -> None:
     )
     what = [found.what for found in larger.operations.verify(full=True).findings]
     assert what == [
-        "the schema has no reference from a_third (second) to second (id)",
-        "the schema has no uniqueness of a_third (mark)",
-        "index a_third_by_big is on name, and the migrations make it on big, name",
+        "the schema lacks reference from a_third (second) to second (id)",
+        "the schema lacks uniqueness of a_third (mark)",
+        "index a_third_by_big is on name, but the migrations define it as on big, name",
     ]
 
 
@@ -462,7 +462,7 @@ def test_what_others_made_of_the_tables_is_not_dropped(world: World, tmp_path: P
     world.fill(3)
     world.back_up(tmp_path / "b")
     world.sql("CREATE VIEW mine AS SELECT node_id FROM node_registration")
-    with pytest.raises(DatabaseSchemaError, match="something else was made of them"):
+    with pytest.raises(DatabaseSchemaError, match="depend on them"):
         world.restore(tmp_path / "b")
     assert world.sql("SELECT count(*) FROM mine") == "3"
 

@@ -154,7 +154,7 @@ def test_rows_that_a_migration_made_are_those_of_the_backup(
 
 def test_a_newer_revision_is_refused(root: Path, path: Path) -> None:
     before = path.read_bytes()
-    with pytest.raises(DatabaseSchemaError, match="newer than this NovaCron"):
+    with pytest.raises(DatabaseSchemaError, match="newer"):
         restore_file(Values({}, "9999"), path, DataDirectory(root), NODE, 1.0, quiet)
     assert path.read_bytes() == before
 

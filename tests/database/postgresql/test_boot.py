@@ -197,7 +197,7 @@ async def test_a_database_stays_its_clusters_when_the_authoritys_key_was_replace
         (
             "CREATE TABLE alembic_version AS SELECT '0001' AS version_num",
             DatabaseSchemaError,
-            "another program's",
+            "another program",
         ),
         (
             "CREATE TABLE alembic_version (version_num text); CREATE TABLE invoice (id int);"
@@ -224,7 +224,7 @@ async def test_another_programs_database_is_refused(
     [
         ("UPDATE alembic_version SET version_num = '9999'", DatabaseSchemaError, "is newer"),
         ("UPDATE cluster_identity SET created = 1", DatabaseCorruptError, "seal"),
-        ("DROP TABLE node_heartbeat", DatabaseCorruptError, "a table of it is gone"),
+        ("DROP TABLE node_heartbeat", DatabaseCorruptError, "table is missing"),
     ],
 )
 async def test_a_database_that_is_newer_or_damaged_is_refused(
@@ -257,7 +257,7 @@ async def test_a_role_that_may_not_make_tables_is_told_so(
     with pytest.raises(ExceptionGroup) as caught:
         async with node(user="guest").booted():
             raise AssertionError("not reached")
-    assert caught.group_contains(DatabaseUnavailableError, match="Make the role the owner")
+    assert caught.group_contains(DatabaseUnavailableError, match="ALTER DATABASE")
 
 
 async def test_a_server_that_does_not_say_its_timeline_is_used_all_the_same(
@@ -300,7 +300,7 @@ async def test_a_server_that_is_away_at_boot_is_waited_for_and_looked_at_when_it
                 proxy.mode("pass")
                 await database.complete.wait()
                 assert await registrations(database.store) == []
-            assert "waiting: PostgreSQL is away since" in bench.progress.messages[0]
+            assert "waiting: PostgreSQL has been unavailable since" in bench.progress.messages[0]
         proxy.mode("refuse")
         with pytest.raises(ExceptionGroup) as caught:
             async with node(hosts=(proxy.address,), authorities=(THEIRS,)).booted():
@@ -321,7 +321,7 @@ async def test_a_server_that_goes_away_degrades_the_node_and_needs_no_restart(
             for depth in HealthDepth:
                 health = await database.health_check(depth)
                 assert health.state is HealthState.DEGRADED
-                assert "PostgreSQL is away since" in health.message
+                assert "PostgreSQL has been unavailable since" in health.message
             assert database.statistics()["away_since"] > 0
             proxy.mode("pass")
             while (await database.health_check(HealthDepth.DEEP)).state is not HealthState.HEALTHY:
@@ -349,7 +349,7 @@ async def test_a_server_that_lets_nobody_else_in_degrades_the_node_until_it_does
             assert isinstance(error, DatabaseCredentialsError)
         health = await database.health_check(HealthDepth.DEEP)
         assert health.state is HealthState.DEGRADED
-        assert "does not let changed in" in health.message
+        assert "login of changed" in health.message
         assert await database.store.fetch_one("SELECT 1") == (1,)
         secret.write_text("new")
         while (await database.health_check(HealthDepth.DEEP)).state is not HealthState.HEALTHY:

@@ -144,7 +144,7 @@ async def test_a_store_goes_on_with_the_promoted_server_and_never_with_the_one_i
             if isinstance(caught.value, DatabaseStaleError):
                 break
             await trio.sleep(0.02)
-        assert f"{old.address} was replaced" in str(caught.value)
+        assert f"{old.address} is a superseded primary" in str(caught.value)
         assert "pg_rewind" in str(caught.value)
         assert items(old) == {1}
         await in_thread(pair.primary.start)
@@ -172,7 +172,7 @@ async def test_a_node_that_boots_takes_the_newest_of_two_and_says_that_there_is_
         ).state is HealthState.HEALTHY:
             await trio.sleep(0.02)
         assert health.state is HealthState.DEGRADED
-        assert f"{pair.standby.address} was replaced" in health.message
+        assert f"{pair.standby.address} is a superseded primary" in health.message
         assert pair.standby.psql("SELECT to_regclass('node_heartbeat') IS NULL") == "t"
         await in_thread(pair.standby.kill)
         while (await database.health_check(HealthDepth.DEEP)).state is not HealthState.HEALTHY:
@@ -210,7 +210,7 @@ async def test_a_commit_that_no_standby_confirms_is_not_acknowledged_and_has_the
         with slowed(steered_clock):
             await store.execute(TABLE)
         await in_thread(pair.partition)
-        with pytest.raises(DatabaseOutcomeUnknownError, match="its standby has not"):
+        with pytest.raises(DatabaseOutcomeUnknownError, match="not replicated"):
             await store.execute(INSERT, item(1))
         with pytest.raises(DatabaseOutcomeUnknownError), trio.move_on_after(0.2):
             await store.execute(INSERT, item(3), within=10.0)
@@ -269,7 +269,7 @@ async def test_two_servers_that_were_both_promoted_are_told_to_the_operator(
         while store.pool.server != pair.primary.address:
             await trio.sleep(0.02)
         await in_thread(lambda: promote_once_more(pair.standby))
-        while "takes changes beside the one in use" not in str(store.failover.rival):
+        while "in addition to the primary" not in str(store.failover.rival):
             await trio.sleep(0.02)
         assert store.pool.server == pair.primary.address
         await store.execute(TABLE)
@@ -366,5 +366,7 @@ async def test_a_standby_whose_primary_does_not_answer_is_not_all_that_is_told(
     monkeypatch.setattr(postgresql_dial, "_try_addresses", refuse)
     with pytest.raises(DatabaseReadOnlyError) as caught:
         await dial(Target(PostgresqlSettings(hosts=("primary:1", "standby:1")), query_timeout=1.0))
-    assert caught.value.why == ("it is a standby; PostgreSQL at primary:1 is away: nobody listens")
-    assert "promote it" in caught.value.remedy
+    assert caught.value.why == (
+        "it is a standby; PostgreSQL at primary:1 is unavailable: nobody listens"
+    )
+    assert "promote" in caught.value.remedy

@@ -94,8 +94,8 @@ def stopped(process: int) -> Iterator[None]:
     [
         ("/nowhere", "No such file or directory"),
         ("/" + "d" * 150, "is too long"),
-        ("db..example:5432", "its name cannot be one of a host"),
-        ("x" * 64 + ".example:5432", "its name cannot be one of a host"),
+        ("db..example:5432", "invalid host name"),
+        ("x" * 64 + ".example:5432", "invalid host name"),
     ],
 )
 async def test_a_server_that_cannot_even_be_tried_is_away(
@@ -160,8 +160,8 @@ async def test_a_pooler_in_between_is_refused(
     target = Target(cluster.settings(name=name), query_timeout=5.0)
     with trio.fail_after(120), pytest.raises(DatabaseUnavailableError) as caught:
         await dial(target)
-    assert "drops the settings" in caught.value.why
-    with pytest.raises(DatabaseUnavailableError, match="drops the settings"):
+    assert "settings were dropped" in caught.value.why
+    with pytest.raises(DatabaseUnavailableError, match="settings were dropped"):
         await trio.to_thread.run_sync(partial(open_session, target, 5.0, writable=False))
     text = 'connection to server at "db" failed: FATAL:  unsupported startup parameter: options'
     error = map_failed_login(text, "db:6432", user="novacron", used_password=True)
@@ -193,7 +193,7 @@ async def test_certificates_of_the_node_that_do_not_do_are_named(
         (good.certificate, put(stranger, 1), "key values mismatch", "private_key"),
         (put(b"junk"), good.private_key, "could not read certificate file", "certificate"),
         (good.certificate, put(locked), "could not load private key", "private_key"),
-        (str(tmp_path), good.private_key, "it is no file", "certificate"),
+        (str(tmp_path), good.private_key, "not a regular file", "certificate"),
     ):
         changed = {"certificate": certificate, "private_key": f"file:{key.removeprefix('file:')}"}
         target = Target(good.model_copy(update=changed), query_timeout=5.0)
@@ -207,7 +207,7 @@ async def test_certificates_of_the_node_that_do_not_do_are_named(
     without = good.model_copy(update={"certificate": None, "private_key": None})
     with trio.fail_after(120), pytest.raises(DatabaseUnavailableError) as caught:
         await dial(Target(without, query_timeout=5.0))
-    assert "wants a certificate of this node" in caught.value.what
+    assert "client certificate" in caught.value.what
 
 
 @pytest.mark.parametrize(
@@ -418,7 +418,7 @@ async def test_a_statement_that_somebody_ends_at_the_server_did_not_take_too_lon
     async with opened(cluster, name) as store, trio.open_nursery() as nursery:
 
         async def sleep() -> None:
-            with pytest.raises(DatabaseTransientError, match="ended at the server"):
+            with pytest.raises(DatabaseTransientError, match="cancelled on the server"):
                 await store.fetch_one("SELECT pg_sleep(20)")
 
         nursery.start_soon(sleep)

@@ -37,20 +37,20 @@ def failure(name: str, text: str = "text") -> sqlite3.Error:
         ("SQLITE_LOCKED_SHAREDCACHE", DatabaseTransientError, "fuser", "database.busy_timeout"),
         ("SQLITE_PROTOCOL", DatabaseTransientError, "is locked", "database.busy_timeout"),
         ("SQLITE_FULL", DatabaseFullError, "cannot grow", "database.path"),
-        ("SQLITE_CORRUPT", DatabaseCorruptError, "is damaged", "database.path"),
-        ("SQLITE_CORRUPT_INDEX", DatabaseCorruptError, "is damaged", "database.path"),
-        ("SQLITE_NOTADB", DatabaseCorruptError, "is damaged", "database.path"),
-        ("SQLITE_READONLY", DatabaseUnavailableError, "cannot be written", "database.path"),
-        ("SQLITE_CANTOPEN", DatabaseUnavailableError, "cannot be opened", "database.path"),
-        ("SQLITE_PERM", DatabaseUnavailableError, "cannot be opened", "database.path"),
-        ("SQLITE_IOERR_READ", DatabaseUnavailableError, "kernel's log", "database.path"),
-        ("SQLITE_CONSTRAINT_UNIQUE", DatabaseConflictError, "refused a change", ""),
-        ("SQLITE_CONSTRAINT_FOREIGNKEY", DatabaseConflictError, "refused a change", ""),
-        ("SQLITE_CONSTRAINT_NOTNULL", DatabaseInvalidError, "refused a change", ""),
+        ("SQLITE_CORRUPT", DatabaseCorruptError, "is corrupt", "database.path"),
+        ("SQLITE_CORRUPT_INDEX", DatabaseCorruptError, "is corrupt", "database.path"),
+        ("SQLITE_NOTADB", DatabaseCorruptError, "is corrupt", "database.path"),
+        ("SQLITE_READONLY", DatabaseUnavailableError, "cannot write", "database.path"),
+        ("SQLITE_CANTOPEN", DatabaseUnavailableError, "cannot open", "database.path"),
+        ("SQLITE_PERM", DatabaseUnavailableError, "cannot open", "database.path"),
+        ("SQLITE_IOERR_READ", DatabaseUnavailableError, "kernel log", "database.path"),
+        ("SQLITE_CONSTRAINT_UNIQUE", DatabaseConflictError, "rejected a write", ""),
+        ("SQLITE_CONSTRAINT_FOREIGNKEY", DatabaseConflictError, "rejected a write", ""),
+        ("SQLITE_CONSTRAINT_NOTNULL", DatabaseInvalidError, "rejected a write", ""),
         ("SQLITE_TOOBIG", DatabaseLimitError, "too large", ""),
         ("SQLITE_NOMEM", DatabaseLimitError, "too large", ""),
         ("SQLITE_SCHEMA", DatabaseTransientError, "schema changed", ""),
-        ("SQLITE_ERROR", DatabaseInvalidError, "refused a statement", ""),
+        ("SQLITE_ERROR", DatabaseInvalidError, "rejected a statement", ""),
     ],
 )
 def test_every_code_has_a_class_a_message_and_a_key(
@@ -137,7 +137,7 @@ async def test_text_that_is_not_text_any_more_is_damage(tmp_path: Path) -> None:
     store = SqliteStore(path, readers=1, busy_timeout=1.0, query_timeout=5.0)
     with pytest.raises(DatabaseCorruptError) as caught:
         await store.fetch_all("SELECT name FROM item")
-    assert "text that cannot be read" in str(caught.value)
+    assert "invalid UTF-8" in str(caught.value)
     assert store.damaged
     await store.close()
 

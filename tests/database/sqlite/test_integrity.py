@@ -193,7 +193,7 @@ def test_damage_in_the_log_names_what_was_lost_and_keeps_it(with_log: Path) -> N
 def test_without_a_backup_the_node_starts_empty_and_says_so(root: Path) -> None:
     file_of(root).write_bytes(b"\0" * 8192)
     (notice,) = open_and_close(root)
-    assert "was damaged (it is not a SQLite file)" in notice
+    assert "not a SQLite database" in notice
     assert "There was no good backup: the node started with an empty database" in notice
     (box,) = kept(root)
     assert (box / "novacron.db").read_bytes() == b"\0" * 8192
@@ -222,7 +222,7 @@ def test_a_backup_that_is_damaged_itself_is_passed_over(backed_up: Path) -> None
         ("UPDATE alembic_version SET version_num = 'x'", "unreadable"),
         ("DELETE FROM alembic_version", "unreadable"),
         ("PRAGMA user_version = 17", "two copies"),
-        ("DROP TABLE alembic_version", "is gone"),
+        ("DROP TABLE alembic_version", "table is missing"),
         ("DROP TABLE node_heartbeat", "no such table"),
         ("ALTER TABLE node_registration RENAME COLUMN boot_id TO boot_ie", "no such column"),
     ],
@@ -261,14 +261,14 @@ def test_what_a_damaged_value_holds_is_not_repeated(root: Path) -> None:
     data = file_of(root).read_bytes()
     file_of(root).write_bytes(data.replace(NODE.encode(), b"\xff" + NODE[1:].encode()))
     (notice,) = open_and_close(root)
-    assert "it holds text that cannot be read" in notice
+    assert "invalid UTF-8" in notice
     assert NODE[1:] not in notice
 
 
 def test_a_missing_file_is_made_anew_and_mentioned(backed_up: Path) -> None:
     file_of(backed_up).unlink()
     (notice,) = open_and_close(backed_up)
-    assert "was there at an earlier boot and is gone" in notice
+    assert "is missing" in notice
     assert str(DataDirectory(backed_up).database / "backups") in notice
     assert open_and_close(backed_up) == []
 

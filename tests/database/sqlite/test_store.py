@@ -69,7 +69,7 @@ async def test_a_cancelled_write_keeps_nothing(store: SqliteStore) -> None:
 async def test_a_statement_past_its_deadline_is_interrupted_and_named(store: SqliteStore) -> None:
     with trio.fail_after(120), pytest.raises(DatabaseLimitError) as caught:
         await store.fetch_one(ENDLESS, within=0.05)
-    assert "ran longer than 0.05 s" in str(caught.value)
+    assert "timed out after 0.05 s" in str(caught.value)
     assert caught.value.key == "database.query_timeout"
     assert await store.fetch_one("SELECT 1") == (1,)
 
@@ -275,7 +275,7 @@ async def test_a_full_disk_is_named_and_nothing_is_lost(small_disk: Path) -> Non
             while True:
                 await store.execute("INSERT INTO item (text) VALUES (:t)", {"t": "x" * 10_000})
                 written += 1
-        assert "no space is left" in str(caught.value)
+        assert "no space left" in str(caught.value)
         assert caught.value.key == "database.path"
         with pytest.raises(DatabaseFullError):
             await store.execute("INSERT INTO item (text) VALUES (:t)", {"t": "x" * 300_000})

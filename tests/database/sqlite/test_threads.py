@@ -167,7 +167,7 @@ async def test_one_that_waited_and_then_ran_too_long_is_told_so(
             # SQLite looks up only when the loop has told it to stop, too.
             await trio.sleep(1.0)
             let_go.set()
-    assert "it ran longer than 1 s" in caught[0]
+    assert "timed out after 1 s" in caught[0]
 
 
 async def test_the_number_of_those_that_wait_is_right_after_a_cancellation(

@@ -119,7 +119,10 @@ def test_a_decision_says_which_rule_decided_and_what_to_do() -> None:
     assert decision.remedy == "use a token with the role admin"
     narrowed = decide(caller(Role.OPERATOR, "tenant:acme"), "transfer.start", ["tenant:other"])
     assert narrowed.remedy
-    assert narrowed.why == "the caller is narrowed to tenant:acme, which tenant:other is not among"
+    assert (
+        narrowed.why
+        == "the token is restricted to tenant:acme, which does not include tenant:other"
+    )
 
 
 def test_what_only_nodes_may_is_closed_to_administrators() -> None:

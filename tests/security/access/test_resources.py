@@ -31,16 +31,16 @@ def test_everything_beside_something_is_everything() -> None:
 @pytest.mark.parametrize(
     ("pattern", "why"),
     [
-        ("acme", "no kind of resource"),
-        ("tenant:", "no name of a tenant"),
-        ("tenant:a b", "no name of a tenant"),
-        ("tenant:a*b", "no name of a tenant"),
+        ("acme", "unknown resource kind"),
+        ("tenant:", "invalid tenant name"),
+        ("tenant:a b", "invalid tenant name"),
+        ("tenant:a*b", "invalid tenant name"),
         ("directory:srv", "not absolute"),
-        ("directory:/srv/../etc", "goes up"),
+        ("directory:/srv/../etc", "contains .."),
         ("directory:/srv\n", "printable"),
         ("directory:/" + "a" * 600, "512"),
-        ("vm:1", "no kind of resource"),
-        ("", "no kind of resource"),
+        ("vm:1", "unknown resource kind"),
+        ("", "unknown resource kind"),
     ],
 )
 def test_what_names_nothing_is_refused_with_the_reason(pattern: str, why: str) -> None:

@@ -69,7 +69,7 @@ def test_a_second_rotation_within_the_grace_refuses_neither_of_the_older_ones(
         secrets.append(scene.node.rotate_blocking(scene.made.id, HOUR).secret)
         scene.clock.time += 60
     assert all(map(scene.valid, secrets))
-    with pytest.raises(TokenLimitError, match="older secrets"):
+    with pytest.raises(TokenLimitError, match="previous secrets"):
         scene.node.rotate_blocking(scene.made.id, HOUR)
     assert all(map(scene.valid, secrets)), "what was refused has changed nothing"
     scene.clock.time += HOUR
@@ -86,7 +86,7 @@ def test_a_token_expires_with_all_its_secrets_and_can_be_renewed_before(scene: S
     assert scene.valid(renewed.secret)
     scene.clock.time += 47 * HOUR
     assert not scene.valid(renewed.secret)
-    with pytest.raises(TokenNotFoundError, match="it is expired"):
+    with pytest.raises(TokenNotFoundError, match="expired"):
         scene.node.rotate_blocking(scene.made.id, HOUR)
 
 
@@ -94,7 +94,7 @@ def test_a_revoked_token_is_refused_with_all_its_secrets(scene: Scene) -> None:
     new = scene.node.rotate_blocking(scene.made.id, HOUR)
     scene.node.revoke_blocking(scene.made.id)
     assert (scene.valid(scene.made.secret), scene.valid(new.secret)) == (False, False)
-    with pytest.raises(TokenNotFoundError, match="it is revoked"):
+    with pytest.raises(TokenNotFoundError, match="revoked"):
         scene.node.rotate_blocking(scene.made.id, HOUR)
 
 

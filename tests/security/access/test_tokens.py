@@ -176,7 +176,7 @@ def test_damaged_tokens_are_set_aside_and_none_of_them_is_valid_any_more(
     before.path.write_bytes(damage)
     made, warnings = Tokens(directory).open_blocking()
     assert made
-    assert "were damaged" in warnings[0]
+    assert "corrupt" in warnings[0]
     assert [path.read_bytes() for path in directory.quarantine_area.iterdir()] == [damage]
     after = opened(directory)
     assert after.authenticate(old) is None
@@ -200,15 +200,15 @@ def test_tokens_damaged_under_a_running_node_stay_as_they_were_read(
 @pytest.mark.parametrize(
     ("name", "role", "ttl", "why"),
     [
-        ("x", "node", None, "none of viewer, operator, admin"),
-        ("x", "root", None, "none of viewer, operator, admin"),
+        ("x", "node", None, "viewer, operator or admin"),
+        ("x", "root", None, "viewer, operator or admin"),
         ("", "viewer", None, "printable characters"),
         ("x" * 65, "viewer", None, "printable characters"),
         ("a\nb", "viewer", None, "printable characters"),
-        ("x", "viewer", 0.0, "time to live"),
-        ("x", "viewer", -5.0, "time to live"),
-        ("x", "viewer", float("nan"), "time to live"),
-        ("x", "viewer", 1e12, "time to live"),
+        ("x", "viewer", 0.0, "TTL"),
+        ("x", "viewer", -5.0, "TTL"),
+        ("x", "viewer", float("nan"), "TTL"),
+        ("x", "viewer", 1e12, "TTL"),
     ],
 )
 def test_a_token_that_makes_no_sense_is_refused(
@@ -234,7 +234,7 @@ def test_there_is_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_revoking_what_is_not_there_says_so(tmp_path: Path) -> None:
-    with pytest.raises(TokenNotFoundError, match="there is no token with this id"):
+    with pytest.raises(TokenNotFoundError, match="no token has this id"):
         opened(prepared(tmp_path)).revoke_blocking("0123")
 
 
@@ -303,7 +303,7 @@ def test_the_release_before_refuses_a_file_with_a_narrowed_token(tmp_path: Path)
 
 def test_a_token_narrowed_to_nonsense_is_not_made(tmp_path: Path) -> None:
     all_tokens = opened(prepared(tmp_path))
-    with pytest.raises(TokenInvalidError, match="no kind of resource"):
+    with pytest.raises(TokenInvalidError, match="unknown resource kind"):
         all_tokens.create_blocking("x", "viewer", resources=["acme"])
     assert len(all_tokens.list()) == 1
 

@@ -85,7 +85,7 @@ def test_a_chain_that_was_made_anew_verifies_alone_and_not_against_its_anchors(
     assert verify(directory.audit, AuditHead(directory.secrets / "audit.head")).ok
     found = check(directory, held)
     first, second = texts(found)
-    assert first.startswith("anchor of record 7: the log has the hash ")
+    assert first.startswith("anchor of record 7: the record has hash ")
     assert f"{held[1].hash} was anchored at {held[1].when}" in first
     assert "up to record 3, anchored at" in first
     assert second.startswith("anchor of record 11")
@@ -126,15 +126,15 @@ def test_a_log_that_is_shorter_than_its_newest_anchor_is_found(directory: DataDi
     cut(directory, 6)
     assert verify(directory.audit, AuditHead(directory.secrets / "audit.head")).ok
     (problem,) = texts(check(directory, held))
-    assert problem.startswith("anchor of record 11: the log ends with record 6")
-    assert "missing at the end: 7 to 11" in problem
+    assert problem.startswith("anchor of record 11: the log ends at record 6")
+    assert "missing: 7 to 11" in problem
 
 
 def test_a_log_that_is_gone_is_found(directory: DataDirectory) -> None:
     held = anchors(directory, 7)
     cut(directory, 0)
     (problem,) = texts(check(directory, held))
-    assert "missing at the end: 1 to 7" in problem
+    assert "missing: 1 to 7" in problem
 
 
 def test_what_retention_removed_is_no_rewritten_chain(directory: DataDirectory) -> None:
@@ -158,11 +158,11 @@ def test_a_log_that_begins_after_every_anchor_is_proven_by_none(directory: DataD
     log.prune_blocking()
     log.close_blocking()
     (problem,) = texts(check(directory, held))
-    assert "the anchors prove nothing of it" in problem
+    assert "anchors cannot verify" in problem
 
 
 def test_no_anchor_at_all_proves_nothing(directory: DataDirectory) -> None:
-    assert texts(check(directory, [])) == ["anchors: there is no anchor to hold the log against"]
+    assert texts(check(directory, [])) == ["anchors: no anchors to verify the log against"]
 
 
 def test_of_two_anchors_of_one_record_one_does_not_fit(directory: DataDirectory) -> None:
@@ -197,7 +197,7 @@ def test_many_that_do_not_fit_are_told_in_a_few_lines(directory: DataDirectory) 
     held = [anchor._replace(hash="f" * 64) for anchor in anchors(directory, *range(1, RECORDS + 1))]
     found = texts(check(directory, held))
     assert len(found) == 6
-    assert found[-1].startswith(f"anchor of record {RECORDS}: 7 more anchors up to this one")
+    assert found[-1].startswith(f"anchor of record {RECORDS}: 7 more anchors")
 
 
 def test_the_hash_of_a_record_is_found_in_whichever_file_it_is(directory: DataDirectory) -> None:

@@ -99,7 +99,7 @@ def test_an_export_verifies_and_a_change_to_it_is_found(tmp_path: Path, format: 
     path.write_text(exported(lines, format).replace("thing 3", "thing 7"), newline="")
     assert [problem.seq for problem in verify(path, None).problems] == [3]
     path.write_text(exported(lines[:2] + lines[3:], format), newline="")
-    assert "missing before it: 3" in str(verify(path, None).problems[0])
+    assert "missing: 3" in str(verify(path, None).problems[0])
 
 
 @pytest.mark.parametrize("format", ["jsonl", "csv"])
@@ -114,7 +114,7 @@ def test_what_a_filter_left_out_is_no_damage_and_what_is_there_is_checked(
     assert verify(path, None, filtered=True).ok
     other, _ = line(3, GENESIS)
     path.write_text(exported([lines[1], other, lines[5]], format), newline="")
-    assert any("does not follow" in str(p) for p in verify(path, None, filtered=True).problems)
+    assert any("hash chain" in str(p) for p in verify(path, None, filtered=True).problems)
     path.write_text(exported([lines[5], lines[1]], format), newline="")
     assert any("out of order" in str(p) for p in verify(path, None, filtered=True).problems)
 

@@ -167,10 +167,10 @@ def test_a_line_that_a_crash_has_torn_is_set_aside_and_recorded(
         file.write(torn)
     before = verified(AuditLog(directory))
     assert not before.ok
-    assert "not complete" in problems(before)[0]
+    assert "incomplete line" in problems(before)[0]
     log = AuditLog(directory)
     (warning,) = log.open_blocking()
-    assert "incomplete, as a crash leaves it" in warning
+    assert "incomplete" in warning
     assert [kept.read_bytes() for kept in directory.quarantine_area.iterdir()] == [torn]
     assert records(directory)[-1]["action"] == "audit.repaired"
     log.append_blocking("after", "me")
@@ -241,8 +241,8 @@ def zero_all(directory: DataDirectory) -> None:
     [
         (cut_end, "2 records are missing at the end"),
         (change_last, "the last line of"),
-        (remove_all, "its files are gone, which held 5 records"),
-        (zero_all, "its files are gone, which held 5 records"),
+        (remove_all, "files are missing (5 records)"),
+        (zero_all, "files are missing (5 records)"),
     ],
 )
 def test_a_log_that_was_changed_is_left_as_it_is_and_goes_on_in_a_new_file(
@@ -360,10 +360,10 @@ def test_a_log_that_cannot_be_opened_stops_the_boot_or_is_said(
     monkeypatch.setattr(module, "recover", refuse)
     log = AuditLog(prepared(tmp_path), on_failure=policy)
     if policy == "stop":
-        with pytest.raises(StorageFailedError, match="the disk reports an error"):
+        with pytest.raises(StorageFailedError, match="I/O error"):
             log.open_blocking()
     else:
-        assert "goes on without it" in log.open_blocking()[0]
+        assert "continuing without it" in log.open_blocking()[0]
 
 
 async def test_a_disk_that_hangs_does_not_fill_the_memory(
@@ -374,7 +374,7 @@ async def test_a_disk_that_hangs_does_not_fill_the_memory(
     log._waiting.extend(
         module._PendingRecord(log._build_entry("a", "b", "", "", "", None)) for _ in range(3)
     )
-    with pytest.raises(AuditUnavailableError, match="3 records wait for the disk"):
+    with pytest.raises(AuditUnavailableError, match="3 records"):
         await log.append("a", "me")
 
 

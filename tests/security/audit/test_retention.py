@@ -123,7 +123,7 @@ def test_whoever_removes_a_file_himself_is_found(directory: DataDirectory) -> No
     first, second, *_ = audit_files(directory.audit)
     first.unlink()
     assert problems(directory) == [
-        f"{second.name}:1: missing before it: 1 to {first_seq(second) - 1}"
+        f"{second.name}:1: preceding records are missing: 1 to {first_seq(second) - 1}"
     ]
 
 
@@ -136,7 +136,7 @@ def test_whoever_writes_the_first_record_left_anew_is_found(directory: DataDirec
     entry = Entry(record["time"], "x", "x", "x", "success", "", {})
     lines[0] = seal(entry, record["seq"], record["prev"])[0].rstrip()
     path.write_bytes(b"\n".join(lines) + b"\n")
-    assert any("does not follow" in problem for problem in problems(directory))
+    assert any("hash chain" in problem for problem in problems(directory))
 
 
 def test_a_crash_between_the_note_and_the_removal_leaves_a_log_that_verifies(

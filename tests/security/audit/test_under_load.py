@@ -90,12 +90,12 @@ async def test_a_process_that_keeps_the_lock_is_met_as_a_disk_that_refuses(
         strict.open_blocking()
         with file_lock(directory.audit / "lock"):
             await log.append("test.action", "lost")
-            assert "another process has held it" in log.failure
-            with pytest.raises(AuditUnavailableError, match="another process has held it"):
+            assert "holds the lock" in log.failure
+            with pytest.raises(AuditUnavailableError, match="holds the lock"):
                 await strict.append("test.action", "refused")
             # A boot meanwhile says so and goes on.
             (warning,) = AuditLog(directory, on_failure="continue").open_blocking()
-            assert "another process has held it" in warning
+            assert "holds the lock" in warning
         await log.append("test.action", "after")
     assert log.failure == ""
     assert actors(directory) == ["system", "after"]

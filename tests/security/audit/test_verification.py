@@ -98,11 +98,11 @@ def rewrite(lines: list[bytes]) -> list[bytes]:
 @pytest.mark.parametrize(
     ("harm", "problem"),
     [
-        (remove_line, "missing before it: "),
+        (remove_line, "preceding records are missing: "),
         (swap_lines, "out of order"),
         (repeat_line, "out of order"),
-        (respell, "it was rewritten"),
-        (rewrite, "does not follow from the record before it"),
+        (respell, "non-canonical"),
+        (rewrite, "hash chain"),
     ],
 )
 def test_each_kind_of_change_has_its_own_words(
@@ -141,7 +141,7 @@ def test_a_last_record_made_anew_is_found_by_the_head(
     lines[-1] = seal(entry, last["seq"], last["prev"])[0]
     path.write_bytes(b"".join(lines))
     assert [problem.text for problem in check(copy).problems] == [
-        "it is not the record the head was written for"
+        "the record's hash does not match the head"
     ]
     assert verify(copy.audit, None).ok
 
@@ -168,7 +168,7 @@ def test_verifying_after_a_known_record_ignores_what_was_before(
 
 @given(st.binary(max_size=300))
 def test_a_line_of_any_bytes_is_a_record_or_a_clear_error(line: bytes) -> None:
-    with pytest.raises(ValueError, match="it "):
+    with pytest.raises(ValueError, match=r"JSON|field|record"):
         parse(line)
 
 

@@ -43,7 +43,7 @@ def test_what_is_sealed_is_opened_by_a_later_process_for_the_same_purpose_only(
     sealed = opened(directory).encrypt(b"attack at dawn", b"purpose")
     later = opened(directory)
     assert later.decrypt(sealed, b"purpose") == b"attack at dawn"
-    with pytest.raises(KeyringError, match="encrypted for another purpose"):
+    with pytest.raises(KeyringError, match="different context"):
         later.decrypt(sealed, b"another")
     assert b"attack" not in sealed
 
@@ -161,7 +161,7 @@ def test_a_new_master_key_opens_everything_and_the_old_one_nothing(tmp_path: Pat
     assert opened(directory).decrypt(sealed, b"c") == b"x"
     assert not (directory.secrets / "master.key.next").exists()
     (directory.secrets / "master.key").write_bytes(old)
-    with pytest.raises(KeyringError, match="is not the master key it was made with"):
+    with pytest.raises(KeyringError, match="not the master key"):
         Keyring(directory).open()
 
 
@@ -203,7 +203,7 @@ def test_the_master_key_can_move_to_a_reference_and_is_not_ours_to_replace_then(
     ring.rotate_master(f"file:{target}")
     moved = opened(directory, reference=f"file:{target}")
     assert moved.decrypt(sealed, b"c") == b"x"
-    with pytest.raises(KeyringError, match="not the node's to write"):
+    with pytest.raises(KeyringError, match="does not manage"):
         moved.rotate_master()
 
 
@@ -229,7 +229,7 @@ def test_another_nodes_master_key_is_reported_and_nothing_is_written(tmp_path: P
     before = (directory.secrets / "keyring.json").read_bytes()
     with pytest.raises(KeyringError) as caught:
         Keyring(directory).open()
-    assert "is not the master key it was made with" in caught.value.why
+    assert "not the master key" in caught.value.why
     assert foreign.decode().strip() not in str(caught.value)
     assert (directory.secrets / "keyring.json").read_bytes() == before
 
@@ -237,11 +237,11 @@ def test_another_nodes_master_key_is_reported_and_nothing_is_written(tmp_path: P
 @pytest.mark.parametrize(
     ("damage", "why"),
     [
-        (b"", "it is empty"),
-        (b"\0" * 512, "it is empty"),
-        (b"{", "it is not JSON"),
-        (b"[1]", "it is not a JSON object"),
-        (b'{"version": 1}', "its checksum does not match"),
+        (b"", "is empty"),
+        (b"\0" * 512, "is empty"),
+        (b"{", "invalid JSON"),
+        (b"[1]", "not a JSON object"),
+        (b'{"version": 1}', "checksum mismatch"),
     ],
 )
 def test_a_damaged_keyring_is_left_as_it_is(tmp_path: Path, damage: bytes, why: str) -> None:
@@ -281,7 +281,7 @@ def test_a_keyring_changed_by_somebody_without_the_master_key_is_not_trusted(
     body = documents.decode(ring.path.read_bytes())
     body["keys"][0]["created"] = documents.format_time(4_000_000_000)
     ring.path.write_bytes(documents.encode(body))
-    with pytest.raises(KeyringError, match="without the master key has changed it"):
+    with pytest.raises(KeyringError, match="MAC mismatch"):
         Keyring(directory).open()
 
 
@@ -289,7 +289,7 @@ def test_a_missing_keyring_is_not_made_anew_once_there_are_data_under_it(tmp_pat
     directory = prepared(tmp_path)
     opened(directory).path.unlink()
     (directory.pki / "ca.key").write_bytes(b"sealed")
-    with pytest.raises(KeyringError, match="the keys to it are gone"):
+    with pytest.raises(KeyringError, match="keys are missing"):
         Keyring(directory).open()
     assert not (directory.secrets / "keyring.json").exists()
 

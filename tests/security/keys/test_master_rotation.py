@@ -127,7 +127,7 @@ def test_the_old_master_key_and_an_old_copy_of_the_file_open_nothing_new(tmp_pat
     ring.switch_master_key(other)
     ring.rotate()
     for key in ring._keys.values():
-        with pytest.raises(ValueError, match="does not open"):
+        with pytest.raises(ValueError, match="cannot unwrap"):
             stolen.unwrap(key.wrapped, key.context())
 
 
@@ -139,7 +139,7 @@ def test_a_rotation_nobody_took_over_is_replaced_by_the_next(tmp_path: Path) -> 
     with pytest.raises(KeyringError, match="not the master key"):
         opened(tmp_path / "node", first)
     assert ring.status()["opened_by"][1] == second
-    with pytest.raises(KeyringError, match="is none that opens the keyring"):
+    with pytest.raises(KeyringError, match="cannot unseal"):
         ring.switch_master_key(first)
     ring.switch_master_key(second)
     assert opened(tmp_path / "node", second)
@@ -167,7 +167,7 @@ def test_a_slot_that_was_exchanged_by_somebody_is_noticed(tmp_path: Path) -> Non
     foreign = documents.decode(stranger.path.read_bytes())
     body["slots"].append(foreign["slots"][0])
     ring.path.write_bytes(documents.encode(body))
-    with pytest.raises(KeyringError, match="without the master key has changed it"):
+    with pytest.raises(KeyringError, match="MAC mismatch"):
         opened(tmp_path / "node")
 
 
@@ -183,7 +183,7 @@ def test_a_keyring_of_the_first_release_is_opened_and_brought_up_to_date(tmp_pat
     assert booted.decrypt(sealed, b"c") == b"x"
     assert documents.decode(booted.path.read_bytes())["version"] == 2
     (tmp_path / "secrets/master.key").write_bytes(base64.b64encode(os.urandom(32)))
-    with pytest.raises(KeyringError, match="is not the master key it was made with"):
+    with pytest.raises(KeyringError, match="not the master key"):
         opened(tmp_path)
 
 
@@ -208,9 +208,9 @@ def test_a_node_whose_keyring_somebody_spoils_goes_on_with_the_keys_it_has(
     ring.path.write_bytes(b"{")
     for _ in range(3):
         assert ring.decrypt(ring.encrypt(b"y", b"c"), b"c") == b"y"
-    assert caplog.text.count("the keys read before stay in use") == 1
+    assert caplog.text.count("cannot reload the keyring") == 1
     assert ring.decrypt(sealed, b"c") == b"x"
-    with pytest.raises(KeyringError, match="it is not JSON"):
+    with pytest.raises(KeyringError, match="invalid JSON"):
         ring.rotate()
     assert ring.path.read_bytes() == b"{", "what cannot be read is not overwritten"
     ring.path.write_bytes(good)
@@ -223,6 +223,6 @@ def test_a_wrong_key_is_not_taken_for_that_of_the_first_release(tmp_path: Path) 
     write_version_1(tmp_path)
     (tmp_path / "secrets/master.key").write_bytes(base64.b64encode(os.urandom(32)))
     before = (tmp_path / "secrets/keyring.json").read_bytes()
-    with pytest.raises(KeyringError, match="is not the master key it was made with"):
+    with pytest.raises(KeyringError, match="not the master key"):
         opened(tmp_path)
     assert (tmp_path / "secrets/keyring.json").read_bytes() == before

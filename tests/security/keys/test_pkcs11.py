@@ -87,7 +87,7 @@ def test_a_module_that_is_no_module_is_reported(scene: Bench) -> None:
     scene.module = str(scene.hsm.pin_file)
     assert isinstance(failure(scene), KeyModuleError)
     scene.module = ""
-    assert "the module it is in is not configured" in failure(scene).why
+    assert "no PKCS#11 module" in failure(scene).why
 
 
 def test_a_token_that_is_absent_is_worth_waiting_for_and_says_which_there_are(
@@ -112,7 +112,7 @@ def test_a_reference_that_fits_two_tokens_or_no_key_or_two_is_told_apart(scene: 
     assert "keys init --to" in absent.remedy
     scene.key("pkcs11:token=novacron;object=twin;id=%01").generate()
     # The same label under another id is another key for whoever names both.
-    with pytest.raises(KeyModuleError, match="refusing to make"):
+    with pytest.raises(KeyModuleError, match="refusing to create"):
         scene.key("pkcs11:token=novacron;object=twin").generate()
     scene.key("pkcs11:token=novacron;object=twin;id=%02").generate()
     assert "add id=" in failure(scene, "pkcs11:token=novacron;object=twin").remedy
@@ -121,16 +121,16 @@ def test_a_reference_that_fits_two_tokens_or_no_key_or_two_is_told_apart(scene: 
 def test_a_wrong_pin_is_tried_once_and_at_no_later_start(scene: Bench) -> None:
     scene.break_it("none")
     scene.hsm.pin_file.write_text("wrong-pin-of-the-tests")
-    assert "refused the PIN" in failure(scene).why
+    assert "incorrect PIN; not retried" in failure(scene).why
     assert scene.times() == 1
     for _ in range(3):
         error = failure(scene)
-        assert "has refused this PIN before" in error.why
+        assert "rejected this PIN before" in error.why
         assert "novacron keys status" in error.remedy
     assert scene.times() == 1, "a token counts them"
     assert scene.refusals.stat().st_mode & 0o777 == 0o600
     assert "wrong-pin-of-the-tests" not in scene.refusals.read_text()
-    with pytest.raises(KeyModuleError, match="refused the PIN"):
+    with pytest.raises(KeyModuleError, match="incorrect PIN; not retried"):
         scene.key(insist=True).describe()
     assert scene.times() == 2, "a person asked for it"
     scene.hsm.pin_file.write_text(scene.hsm.pin)
@@ -147,19 +147,19 @@ def test_what_one_token_has_refused_another_does_not_make_good(scene: Bench) -> 
     scene.hsm.add_token("other")
     other = f"pkcs11:token=other;object=master?pin-source=file:{wrong}"
     scene.break_it("none")
-    assert "refused the PIN" in failure(scene, other).why
+    assert "incorrect PIN; not retried" in failure(scene, other).why
     assert scene.times() == 1
     for _ in range(2):
         assert scene.key().encrypt(b"x", "c")
-        assert "has refused this PIN before" in failure(scene, other).why
+        assert "rejected this PIN before" in failure(scene, other).why
     assert scene.times() == 3, "twice by the token in use, which takes its PIN"
     # Both may have refused one, and each is forgiven on its own.
     right = scene.hsm.pin_file.read_text()
     scene.hsm.pin_file.write_text("wrong-pin-of-the-tests")
-    assert "refused the PIN" in failure(scene).why
+    assert "incorrect PIN; not retried" in failure(scene).why
     scene.hsm.pin_file.write_text(right)
     assert scene.key().encrypt(b"x", "c")
-    assert "has refused this PIN before" in failure(scene, other).why
+    assert "rejected this PIN before" in failure(scene, other).why
 
 
 def test_a_missing_pin_is_reported(scene: Bench) -> None:
@@ -170,13 +170,13 @@ def test_a_missing_pin_is_reported(scene: Bench) -> None:
     assert "chmod 600" in failure(scene).remedy
     scene.hsm.pin_file.chmod(0o600)
     scene.hsm.pin_file.write_bytes(b"\x80 pin")
-    assert "it is not text" in failure(scene).why
+    assert "UTF-8" in failure(scene).why
 
 
 def test_without_a_configured_pin_the_key_to_set_is_named(scene: Bench) -> None:
     options = scene.options()._replace(pin=None)
     key = key_module.KeyModule(scene.key().uri, options, scene.environ)
-    with pytest.raises(KeyModuleError, match="it wants a PIN, and none is configured") as caught:
+    with pytest.raises(KeyModuleError, match="requires a PIN") as caught:
         key.describe()
     assert caught.value.key == "security.pkcs11_pin"
 
@@ -184,10 +184,10 @@ def test_without_a_configured_pin_the_key_to_set_is_named(scene: Bench) -> None:
 @pytest.mark.parametrize(
     ("fault", "why", "tries"),
     [
-        ("pin-locked", "its PIN is locked", 0),
-        ("pin-final-try", "one more wrong PIN locks it", 0),
-        ("pin-locks-now", "its PIN is locked", 1),
-        ("pin-expired", "its PIN has expired", 1),
+        ("pin-locked", "PIN is locked", 0),
+        ("pin-final-try", "would lock", 0),
+        ("pin-locks-now", "PIN is locked", 1),
+        ("pin-expired", "PIN has expired", 1),
     ],
 )
 def test_a_pin_that_is_locked_or_nearly_so_is_not_risked(
@@ -221,7 +221,7 @@ def test_a_module_that_hangs_is_ended_with_its_process(scene: Bench, fault: str)
     with leak_check():
         error = failure(scene)
     assert isinstance(error, KeyModuleUnavailableError)
-    assert "did not answer within 0.5 s" in error.why
+    assert "timed out after 0.5 s" in error.why
     assert error.key == "security.pkcs11_timeout"
 
 

@@ -75,16 +75,16 @@ def test_a_credential_may_show_a_group_bit_because_its_directory_protects_it(
 @pytest.mark.parametrize(
     ("reference", "why"),
     [
-        ("file:{root}/missing", "there is no such file"),
-        ("file:{root}", "it is not a regular file"),
+        ("file:{root}/missing", "no such file"),
+        ("file:{root}", "not a regular file"),
         ("env:MISSING", "the environment variable MISSING is not set"),
-        ("env:EMPTY", "it is empty"),
-        ("credential:../key", "a credential's name is a file name, without a slash"),
+        ("env:EMPTY", "the secret is empty"),
+        ("credential:../key", "a credential name must be a file name without a slash"),
         (
             "credential:missing",
-            "systemd passed no credential of this name (there is no {root}/missing)",
+            "systemd passed no such credential ({root}/missing does not exist)",
         ),
-        ("planted-secret-7f3a", "its reference starts with none of file:, env:, credential:"),
+        ("planted-secret-7f3a", "the reference must start with file:, env: or credential:"),
     ],
 )
 def test_a_reference_that_leads_nowhere_says_why(tmp_path: Path, reference: str, why: str) -> None:
@@ -116,9 +116,9 @@ def test_a_named_pipe_does_not_hold_up_the_boot(tmp_path: Path) -> None:
 
 
 def test_a_master_key_of_the_wrong_length_or_alphabet_is_told_apart() -> None:
-    with pytest.raises(SecretReferenceError, match="it has 16 bytes instead of 32"):
+    with pytest.raises(SecretReferenceError, match="16 bytes, expected 32"):
         decode_master_key(base64.b64encode(bytes(16)), "env:KEY")
-    with pytest.raises(SecretReferenceError, match="it is not base64"):
+    with pytest.raises(SecretReferenceError, match="invalid base64"):
         decode_master_key(b"!" * 44, "env:KEY")
 
 

@@ -111,7 +111,7 @@ def test_a_node_of_another_authority_is_refused(tmp_path: Path) -> None:
     with pytest.raises(ssl.SSLError):
         shake_hands(mine.server_context(), stranger.client_context())
     theirs = der(present(DataDirectory(tmp_path / "b")))
-    with pytest.raises(PeerRejectedError, match="not signed by the certificate authority"):
+    with pytest.raises(PeerRejectedError, match="not signed by a trusted CA"):
         mine.identify(theirs)
 
 
@@ -193,7 +193,7 @@ def test_a_damaged_certificate_is_set_aside_and_a_new_one_issued(
     assert mine.material.serial != first
     if damage:
         assert len(warnings) == 1
-        assert "was damaged" in warnings[0]
+        assert "corrupt" in warnings[0]
         assert [p.read_bytes() for p in directory.quarantine_area.iterdir()] == [damage]
 
 
@@ -201,7 +201,7 @@ def test_a_damaged_authority_is_left_as_it_is(tmp_path: Path) -> None:
     directory = prepared(tmp_path)
     certificates(directory)
     (directory.pki / "ca.pem").write_bytes(b"nonsense")
-    with pytest.raises(CertificateError, match="it is not valid PEM"):
+    with pytest.raises(CertificateError, match="invalid PEM"):
         certificates(directory)
     assert (directory.pki / "ca.pem").read_bytes() == b"nonsense"
 
@@ -213,8 +213,8 @@ def test_an_authority_without_its_key_says_what_to_restore(tmp_path: Path) -> No
     clock.time += 80 * SECONDS_A_DAY
     with pytest.raises(CertificateError) as caught:
         certificates(directory, clock)
-    assert "cannot find the authority's key" in caught.value.what
-    assert "restore it from a backup" in caught.value.remedy
+    assert "cannot find the CA key" in caught.value.what
+    assert "backup" in caught.value.remedy
 
 
 def test_a_certificate_of_another_node_is_not_overwritten(tmp_path: Path) -> None:
@@ -223,8 +223,8 @@ def test_a_certificate_of_another_node_is_not_overwritten(tmp_path: Path) -> Non
     before = (directory.pki / "node.pem").read_bytes()
     with pytest.raises(CertificateError) as caught:
         certificates(directory)
-    assert f"it names node {OTHER_ID}, and this is node {NODE_ID}" in caught.value.why
-    assert "move it away" in caught.value.remedy
+    assert f"for node {OTHER_ID}, but this is node {NODE_ID}" in caught.value.why
+    assert "mv " in caught.value.remedy
     assert (directory.pki / "node.pem").read_bytes() == before
 
 

@@ -128,7 +128,7 @@ def test_a_bad_replacement_does_not_count_before_it_was_checked(tmp_path: Path) 
     files = outside_files(tmp_path, pem(certificate), key_pem(key), pem(root.certificate))
     mine = certificates(directory, **files)
     (tmp_path / "outside-ca.pem").write_bytes(b"half a file")
-    with pytest.raises(CertificateError, match="it is not valid PEM"):
+    with pytest.raises(CertificateError, match="invalid PEM"):
         mine.find_renewal()
     assert mine.identify(der(certificate)).node_id == NODE_ID
     assert b"PRIVATE" not in b"".join(mine.material.trusted)
@@ -186,18 +186,18 @@ def broken(kind: str, root: OutsideAuthority) -> tuple[bytes, bytes, bytes]:
 @pytest.mark.parametrize(
     ("kind", "why", "key"),
     [
-        ("no PEM", "it is not valid PEM", "security.certificate"),
-        ("cut PEM", "it is not valid PEM", "security.certificate"),
-        ("expired", "it expired at", "security.certificate"),
-        ("not yet valid", "it is not valid before", "security.certificate"),
+        ("no PEM", "invalid PEM", "security.certificate"),
+        ("cut PEM", "invalid PEM", "security.certificate"),
+        ("expired", "expired at", "security.certificate"),
+        ("not yet valid", "not valid before", "security.certificate"),
         ("other key", "the private key does not match", "security.private_key"),
-        ("key with pass phrase", "protected by a pass phrase", "security.private_key"),
+        ("key with pass phrase", "passphrase", "security.private_key"),
         ("no key", "not a valid PEM private key", "security.private_key"),
-        ("other authority", "not signed by the certificate authority", "security.ca_certificate"),
-        ("other node", f"it names node {OTHER_ID}", "security.certificate"),
-        ("two nodes", "it has no name urn:novacron:node", "security.certificate"),
+        ("other authority", "not signed by a trusted CA", "security.ca_certificate"),
+        ("other node", f"is for node {OTHER_ID}", "security.certificate"),
+        ("two nodes", "no URI SAN urn:novacron:node", "security.certificate"),
         ("server alone", "without clientAuth", "security.certificate"),
-        ("no name", "it has no name urn:novacron:node", "security.certificate"),
+        ("no name", "no URI SAN urn:novacron:node", "security.certificate"),
     ],
 )
 def test_each_way_a_certificate_can_be_wrong_has_its_own_message(
@@ -231,10 +231,10 @@ def test_a_missing_file_from_outside_is_named(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("kind", "why"),
     [
-        ("expired", "it expired at"),
-        ("not yet valid", "one of the two clocks is wrong"),
-        ("two nodes", "not exactly one name"),
-        ("no name", "not exactly one name"),
+        ("expired", "expired at"),
+        ("not yet valid", "not valid before"),
+        ("two nodes", "exactly one URI"),
+        ("no name", "exactly one URI"),
     ],
 )
 def test_a_peer_is_refused_for_the_reason_there_is(tmp_path: Path, kind: str, why: str) -> None:
@@ -253,7 +253,7 @@ def test_a_peer_is_refused_for_the_reason_there_is(tmp_path: Path, kind: str, wh
 def test_bytes_that_are_no_certificate_are_refused(tmp_path: Path) -> None:
     mine = certificates(prepared(tmp_path))
     for data in (b"", b"\0", b"\x30\x82" + bytes(100)):
-        with pytest.raises(PeerRejectedError, match="it is no certificate"):
+        with pytest.raises(PeerRejectedError, match=r"X\.509"):
             mine.identify(data)
 
 

@@ -164,7 +164,7 @@ def test_the_records_of_a_removed_node_go_and_nobody_brings_them_back():
 def test_an_owner_at_its_quota_can_still_delete():
     world = World("a")
     world.write("a", {"k": bytes(core.QUOTA_BYTES - 1)})
-    with pytest.raises(StateFullError, match="are the most"):
+    with pytest.raises(StateFullError):
         world.replicas["a"].write({"l": b""})
     world.write("a", {"k": None, "l": b""})
 

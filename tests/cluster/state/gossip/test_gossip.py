@@ -24,7 +24,7 @@ async def test_a_commit_longer_than_a_frame_comes_whole_and_only_its_owner_chang
         async with c.watch(PREFIX, (await c.list(PREFIX)).revision) as watch:
             await a.commit((), puts)
             assert [change[:2] for change in await watch.next()] == puts
-            with pytest.raises(StateInvalidError, match="no record of this node"):
+            with pytest.raises(StateInvalidError, match="not owned"):
                 await b.commit((), [Delete(a.own_prefix + "small")])
             await a.delete(a.own_prefix + "large")
             assert [change[:2] for change in await watch.next()] == [(a.own_prefix + "large", None)]

@@ -28,10 +28,13 @@ def test_a_node_with_an_address_and_a_certificate_for_it_can_vote() -> None:
     [
         ("0.0.0.0", "set network.advertise_address"),
         ("::", "set network.advertise_address"),
-        ("::1", "its certificate is not for ::1"),
-        ("[2001:db8::7]:7401", "its certificate is not for 2001:db8::7"),
+        ("::1", "the node certificate does not include the advertised address ::1"),
+        (
+            "[2001:db8::7]:7401",
+            "the node certificate does not include the advertised address 2001:db8::7",
+        ),
         ("node-a.example:7401", "set network.advertise_address"),
-        ("127.0.0.2", "its certificate is not for 127.0.0.2"),
+        ("127.0.0.2", "the node certificate does not include the advertised address 127.0.0.2"),
         ("192.0.2.7:7401", "etcd cannot listen on 192.0.2.7"),
     ],
 )

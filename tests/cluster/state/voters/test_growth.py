@@ -147,7 +147,7 @@ async def lose(nodes: list[StateNode], token: Revision) -> None:
     await second.stop()
     with pytest.raises(StateUnavailableError):
         await third.service.store.get("a", within=1.5)
-    with pytest.raises(VoterRefusedError, match="two states"):
+    with pytest.raises(VoterRefusedError, match="split in two"):
         await recover(third.service, others_stay_off=False)
     await recover(third.service, others_stay_off=True)
     assert await value_of(third, "a") == b"2"

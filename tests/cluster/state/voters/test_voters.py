@@ -176,13 +176,13 @@ def test_however_nodes_come_and_go_the_voters_stay_odd_and_a_majority(data: st.D
     ("seats", "others", "says"),
     [
         ("A", 0, "the only node"),
-        ("A", 1, "without node-a nothing can be decided until it is back, and there is no copy"),
+        ("A", 1, "node-a loses the quorum until it returns, and the cluster state has no replica"),
         ("Ab", 0, "node-b has a copy"),
         ("ABC", 2, "one voter may be lost"),
-        ("ABC", 2, "any two, set dwcp.ass.voters to 5"),
+        ("ABC", 2, "set dwcp.ass.voters to 5"),
         ("ABCDE", 0, "2 voters may be lost"),
-        ("AB-C", 0, "any voter that is lost now stops all decisions"),
-        ("A-B-C", 0, "1 of 3 voters answer. Have one of node-b, node-c back"),
+        ("AB-C", 0, "losing any more voters"),
+        ("A-B-C", 0, "1 of 3 voters are up. Bring back one of node-b, node-c"),
     ],
 )
 def test_what_a_lost_node_would_mean(seats: str, others: int, says: str) -> None:
