@@ -75,10 +75,7 @@ class TransferFlow(Flow):
 
     def _wire_ratio(self) -> float:
         """Return the ratio of wire bytes to content bytes so far."""
-        coding = self._transfer.counters.coding()
-        coded = (coding.raw, coding.lz4, coding.zstd, coding.delta)
-        content = sum(one.bytes for one in coded)
-        return sum(one.wire_bytes for one in coded) / content if content else 1.0
+        return 1 / (self._transfer.counters.coding().ratio or 1)
 
     def sent_bytes(self) -> int:
         return round(self._transfer.counters.progress().moved_bytes * self._wire_ratio())

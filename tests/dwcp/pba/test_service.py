@@ -10,9 +10,11 @@ import trio
 from novacron.api.operations.responses import PredictedLink
 from novacron.config.schema import DwcpSettings
 from novacron.data_directory import DataDirectory
+from novacron.dwcp.amst.transfers.counters import Counters, Totals
+from novacron.dwcp.hde.report import Coded, CodingReport
 from novacron.dwcp.link import LinkCounters, LinkStatistics, Progress, StreamStatistics
 from novacron.dwcp.pba import history
-from novacron.dwcp.pba.flows import MigrationFlow
+from novacron.dwcp.pba.flows import MigrationFlow, TransferFlow
 from novacron.dwcp.pba.history import History, Point
 from novacron.dwcp.pba.service import Pba
 from novacron.orchestration.migration.timetable import slow_link_nodes
@@ -102,13 +104,36 @@ async def test_a_move_makes_room_for_another_until_its_guest_would_suffer(runnin
                 assert pipe.rate == 0
 
 
+@pytest.mark.parametrize(
+    ("coding", "wire_bytes"),
+    [
+        (CodingReport(), 2000),
+        # The engine reports a delta chunk under its codec as well.
+        (
+            CodingReport(
+                raw=Coded(1, 1000, 1000), zstd=Coded(1, 1000, 10), delta=Coded(1, 1000, 10)
+            ),
+            1010,
+        ),
+    ],
+)
+def test_a_transfer_counts_each_wire_byte_once(coding, wire_bytes):
+    transfer = SimpleNamespace(
+        peer="a",
+        id=b"1",
+        options=SimpleNamespace(deadline_at=None, floor_bps=0),
+        counters=Counters(Totals(bytes_moved=2000, coding=coding.as_json()), "sent"),
+    )
+    assert TransferFlow(transfer, 1).sent_bytes() == wire_bytes
+
+
 async def test_a_history_that_cannot_be_kept_costs_one_warning(
     running, autojump_clock, tmp_path, caplog
 ):
     (tmp_path / "dwcp" / "links.db").mkdir(parents=True)
     async with running(Wire("a", 1e6)) as pba:
         assert await pba.predict_rate("a", 1e6)
-    assert caplog.text.count("cannot be kept") == 1
+    assert caplog.text.count("cannot store") == 1
 
 
 async def test_the_history_is_bounded_and_has_one_row_a_second(tmp_path, monkeypatch):
