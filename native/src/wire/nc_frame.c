@@ -124,45 +124,45 @@ void nc_frame_write(const struct nc_frame *frame, uint32_t seed,
 static const char *validate_hello(const struct nc_frame *frame)
 {
     if (frame->wire_size != NC_FRAME_HELLO_PAYLOAD_BYTES || frame->raw_size != 0)
-        return "a hello of another size";
+        return "invalid HELLO size";
     if (frame->epoch != 0 || frame->sequence != 0)
-        return "a hello that is not the first frame";
+        return "HELLO is not the first frame";
     if (frame->object != 0 || frame->generation != 0 || frame->offset != 0)
-        return "a hello that names an object";
+        return "HELLO has object fields set";
     return NULL;
 }
 
 static const char *validate_content(const struct nc_frame *frame, uint32_t max_chunk)
 {
     if (frame->raw_size == 0 || frame->raw_size > max_chunk || frame->raw_size > NC_FRAME_MAX_CHUNK)
-        return "content of no bytes, or of more than was agreed";
+        return "content is empty or exceeds the negotiated size";
     if (frame->codec == 0 && (frame->flags & NC_FRAME_DELTA) == 0) {
         if (frame->wire_size != frame->raw_size + NC_FRAME_CHECKSUM_BYTES)
-            return "a payload that is not the content and its checksum";
+            return "payload size does not match content plus checksum";
     } else {
         uint32_t min_size = NC_FRAME_CHECKSUM_BYTES +
                             ((frame->flags & NC_FRAME_DELTA) != 0 ? NC_FRAME_DELTA_BYTES : 0);
 
         if (frame->wire_size <= min_size)
-            return "coded content of no bytes";
+            return "encoded content is empty";
         if (frame->wire_size > frame->raw_size + NC_FRAME_CHECKSUM_BYTES)
-            return "coded content that is larger than the content";
+            return "encoded content exceeds the raw size";
     }
     if (frame->object == 0)
-        return "content of no object";
+        return "content frame has no object ID";
     if (frame->offset > (uint64_t)INT64_MAX - frame->raw_size)
-        return "content beyond the end of any file";
+        return "content exceeds the maximum file size";
     return NULL;
 }
 
 static const char *validate_marker(const struct nc_frame *frame, uint32_t wire_size)
 {
     if (frame->wire_size != wire_size || frame->raw_size != 0)
-        return "a payload of another size than its type has";
+        return "invalid payload size for the frame type";
     if (frame->object == 0)
-        return "a mark in no object";
+        return "ZERO or END frame has no object ID";
     if (frame->offset > INT64_MAX)
-        return "a mark beyond the end of any file";
+        return "offset exceeds the maximum file size";
     return NULL;
 }
 
@@ -171,9 +171,9 @@ static const char *validate_control(const struct nc_frame *frame, uint32_t min_s
 {
     if (frame->wire_size < min_size || frame->wire_size > max_size ||
         frame->wire_size % unit != 0 || frame->raw_size != 0)
-        return "a payload of another size than its type has";
+        return "invalid payload size for the frame type";
     if (frame->object != 0 || frame->generation != 0 || frame->offset != 0)
-        return "a control frame that names an object";
+        return "control frame has object fields set";
     return NULL;
 }
 
@@ -181,11 +181,11 @@ static const char *validate_frame(const struct nc_frame *frame, uint32_t max_chu
 {
     if ((frame->flags & ~NC_FRAME_DELTA) != 0 ||
         (frame->flags != 0 && frame->type != NC_FRAME_DATA))
-        return "unknown flags";
+        return "invalid frame flags";
     if (frame->codec >= NC_FRAME_CODECS || (frame->codec != 0 && frame->type != NC_FRAME_DATA))
-        return "an unknown codec";
+        return "invalid frame codec";
     if ((frame->base != 0) != ((frame->flags & NC_FRAME_DELTA) != 0))
-        return "a base without a delta, or a delta without a base";
+        return "delta flag and base must be set together";
     switch (frame->type) {
     case NC_FRAME_HELLO:
     case NC_FRAME_HELLO_ACK:
@@ -203,7 +203,7 @@ static const char *validate_frame(const struct nc_frame *frame, uint32_t max_chu
     case NC_FRAME_BYE:
         return validate_control(frame, 0, 0, 1);
     default:
-        return "an unknown type";
+        return "unknown frame type";
     }
 }
 
@@ -217,16 +217,16 @@ int nc_frame_read(const uint8_t header[NC_FRAME_HEADER_BYTES], uint32_t seed, ui
     memcpy(&wire, header, sizeof wire);
     /* Magic and version come before the checksum: another version may store it elsewhere. */
     if (get_be32(wire.magic) != NC_FRAME_MAGIC)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "not a frame: it begins with %08x",
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "invalid frame magic %08x",
                           get_be32(wire.magic));
     if (wire.version != NC_FRAME_VERSION)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "a frame of version %u, not %d", wire.version,
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "frame version is %u, expected %d", wire.version,
                           NC_FRAME_VERSION);
     if (get_be32(wire.check) != nc_crc32(seed, &wire, offsetof(struct wire_header, check)))
         return nc_err_set(err, NC_ERR_PROTOCOL, 0,
-                          "a header whose checksum does not hold, or of another link");
+                          "header checksum mismatch (corrupt, or from another link)");
     if (any_nonzero(wire.reserved, sizeof wire.reserved))
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "a header whose reserved bytes are in use");
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "nonzero reserved bytes in frame header");
     memset(&frame, 0, sizeof frame);
     frame.type = wire.type;
     frame.flags = wire.flags;
@@ -307,17 +307,15 @@ int nc_frame_ack_read(const uint8_t bytes[NC_FRAME_ACK_BYTES], struct nc_frame_a
     ack.offset = get_be64(wire.offset);
     ack.value = get_be64(wire.value);
     if (ack.kind < NC_ACK_CHUNK || ack.kind >= NC_ACK_MAX)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "an acknowledgement of kind %u", ack.kind);
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "unknown ACK kind %u", ack.kind);
     if (any_nonzero(wire.reserved, sizeof wire.reserved) ||
         any_nonzero(wire.reserved2, sizeof wire.reserved2))
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0,
-                          "an acknowledgement whose reserved bytes are in use");
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "nonzero reserved bytes in ACK");
     if (ack.object == 0)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "an acknowledgement of no object");
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "ACK has no object ID");
     if (ack.offset > INT64_MAX || !is_valid_ack_value(&ack))
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0,
-                          "an acknowledgement of kind %u at %llu with %llu", ack.kind,
-                          (unsigned long long)ack.offset, (unsigned long long)ack.value);
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "invalid ACK: kind %u, offset %llu, value %llu",
+                          ack.kind, (unsigned long long)ack.offset, (unsigned long long)ack.value);
     *ret_ack = ack;
     return NC_ERR_OK;
 }

@@ -95,14 +95,17 @@ def headers() -> list[Case]:
     ]
 
 
-CHECKSUM = "a header whose checksum does not hold, or of another link"
-SIZE = "a payload of another size than its type has"
-NAMED = "a control frame that names an object"
-HELLO_SIZE, HELLO_FIRST = "a hello of another size", "a hello that is not the first frame"
-HELLO_NAMED = "a hello that names an object"
-CONTENT = "content of no bytes, or of more than was agreed"
-PAYLOAD = "a payload that is not the content and its checksum"
-BEYOND, MARK_BEYOND = "content beyond the end of any file", "a mark beyond the end of any file"
+CHECKSUM = "header checksum mismatch (corrupt, or from another link)"
+SIZE = "invalid payload size for the frame type"
+NAMED = "control frame has object fields set"
+HELLO_SIZE, HELLO_FIRST = "invalid HELLO size", "HELLO is not the first frame"
+HELLO_NAMED = "HELLO has object fields set"
+CONTENT = "content is empty or exceeds the negotiated size"
+PAYLOAD = "payload size does not match content plus checksum"
+BEYOND, MARK_BEYOND = (
+    "content exceeds the maximum file size",
+    "offset exceeds the maximum file size",
+)
 
 
 def invalid_headers() -> list[Case]:
@@ -111,11 +114,11 @@ def invalid_headers() -> list[Case]:
     flipped = bytearray(made(DATA, SEED))
     flipped[33] ^= 0x40
     cases: list[tuple[str, bytes, str]] = [
-        ("HTTP", b"GET / HTTP/1.1\r\n".ljust(64, b" "), "not a frame: it begins with 47455420"),
-        ("TLS", b"\x16\x03\x01".ljust(64, b"\0"), "not a frame: it begins with 16030100"),
-        ("nothing but zeros", bytes(64), "not a frame: it begins with 00000000"),
-        ("version 2", made(DATA, SEED, version=2), "a frame of version 2, not 3"),
-        ("version 4", made(DATA, SEED, version=4, check=0), "a frame of version 4, not 3"),
+        ("HTTP", b"GET / HTTP/1.1\r\n".ljust(64, b" "), "invalid frame magic 47455420"),
+        ("TLS", b"\x16\x03\x01".ljust(64, b"\0"), "invalid frame magic 16030100"),
+        ("nothing but zeros", bytes(64), "invalid frame magic 00000000"),
+        ("version 2", made(DATA, SEED, version=2), "frame version is 2, expected 3"),
+        ("version 4", made(DATA, SEED, version=4, check=0), "frame version is 4, expected 3"),
         ("a flipped bit", bytes(flipped), CHECKSUM),
         ("the seed of another link", made(DATA, SEED ^ 1), CHECKSUM),
         ("no seed", made(DATA, 0), CHECKSUM),
@@ -123,31 +126,31 @@ def invalid_headers() -> list[Case]:
             (
                 f"reserved byte {place}",
                 made(DATA, SEED, reserved=bytes(place) + b"\1" + bytes(7 - place)),
-                "a header whose reserved bytes are in use",
+                "nonzero reserved bytes in frame header",
             )
             for place in (0, 7)
         ),
     ]
     changes: list[tuple[str, dict[str, int], str]] = [
-        ("type 0", DATA | {"type": 0}, "an unknown type"),
-        ("type 9", DATA | {"type": 9}, "an unknown type"),
-        ("type 255", DATA | {"type": 255}, "an unknown type"),
-        ("a flag", DATA | {"flags": 128}, "unknown flags"),
-        ("codec 3", DATA | {"codec": 3}, "an unknown codec"),
-        ("a codec in a ZERO", ZERO | {"codec": 1}, "an unknown codec"),
-        ("a delta in a ZERO", ZERO | {"flags": 1, "base": 1}, "unknown flags"),
-        ("a base", DATA | {"base": 1}, "a base without a delta, or a delta without a base"),
-        ("a delta", DATA | {"flags": 1}, "a base without a delta, or a delta without a base"),
-        ("coded, of no bytes", DATA | {"codec": 2, "wire_size": 4}, "coded content of no bytes"),
+        ("type 0", DATA | {"type": 0}, "unknown frame type"),
+        ("type 9", DATA | {"type": 9}, "unknown frame type"),
+        ("type 255", DATA | {"type": 255}, "unknown frame type"),
+        ("a flag", DATA | {"flags": 128}, "invalid frame flags"),
+        ("codec 3", DATA | {"codec": 3}, "invalid frame codec"),
+        ("a codec in a ZERO", ZERO | {"codec": 1}, "invalid frame codec"),
+        ("a delta in a ZERO", ZERO | {"flags": 1, "base": 1}, "invalid frame flags"),
+        ("a base", DATA | {"base": 1}, "delta flag and base must be set together"),
+        ("a delta", DATA | {"flags": 1}, "delta flag and base must be set together"),
+        ("coded, of no bytes", DATA | {"codec": 2, "wire_size": 4}, "encoded content is empty"),
         (
             "a delta of no bytes",
             DATA | {"flags": 1, "base": 7, "wire_size": 12},
-            "coded content of no bytes",
+            "encoded content is empty",
         ),
         (
             "coded, and larger",
             DATA | {"codec": 1, "wire_size": DATA["wire_size"] + 1},
-            "coded content that is larger than the content",
+            "encoded content exceeds the raw size",
         ),
         ("HELLO of 31 bytes", HELLO | {"wire_size": 31}, HELLO_SIZE),
         ("HELLO with content", HELLO | {"raw_size": 32}, HELLO_SIZE),
@@ -165,16 +168,16 @@ def invalid_headers() -> list[Case]:
         ("DATA of 4 GiB", DATA | {"raw_size": 2**32 - 1, "wire_size": 3}, CONTENT),
         ("DATA without a checksum", DATA | {"wire_size": MIB}, PAYLOAD),
         ("SEGMENT with a tail", SEGMENT | {"wire_size": 15}, PAYLOAD),
-        ("DATA of no object", DATA | {"object": 0}, "content of no object"),
+        ("DATA of no object", DATA | {"object": 0}, "content frame has no object ID"),
         ("DATA beyond the end", DATA | {"offset": END_OF_FILES - MIB + 1}, BEYOND),
         ("DATA at the last offset", DATA | {"offset": 2**64 - 1}, BEYOND),
         ("SEGMENT beyond the end", SEGMENT | {"offset": END_OF_FILES - 9}, BEYOND),
         ("ZERO of 16 bytes", ZERO | {"wire_size": 16}, SIZE),
         ("ZERO with content", ZERO | {"raw_size": 8}, SIZE),
-        ("ZERO of no object", ZERO | {"object": 0}, "a mark in no object"),
+        ("ZERO of no object", ZERO | {"object": 0}, "ZERO or END frame has no object ID"),
         ("ZERO beyond the end", ZERO | {"offset": END_OF_FILES + 1}, MARK_BEYOND),
         ("END with a payload", END | {"wire_size": 1}, SIZE),
-        ("END of no object", END | {"object": 0}, "a mark in no object"),
+        ("END of no object", END | {"object": 0}, "ZERO or END frame has no object ID"),
         ("END beyond the end", END | {"offset": 2**64 - 1}, MARK_BEYOND),
         ("no acknowledgements", ACK | {"wire_size": 0}, SIZE),
         ("128 acknowledgements", ACK | {"wire_size": 128 * 32}, SIZE),
@@ -260,13 +263,13 @@ def invalid_acks() -> list[Case]:
     """Acknowledgements that are refused."""
     made = reference.acknowledgement
     chunk = {"kind": 1, "object": 3, "generation": 1, "offset": MIB, "value": MIB}
-    used = "an acknowledgement whose reserved bytes are in use"
+    used = "nonzero reserved bytes in ACK"
     cases: list[tuple[str, bytes, str]] = [
-        ("kind 0", made(chunk | {"kind": 0}), "an acknowledgement of kind 0"),
-        ("kind 7", made(chunk | {"kind": 7}), "an acknowledgement of kind 7"),
+        ("kind 0", made(chunk | {"kind": 0}), "unknown ACK kind 0"),
+        ("kind 7", made(chunk | {"kind": 7}), "unknown ACK kind 7"),
         ("the first reserved bytes", made(chunk, first=b"\0\0\1"), used),
         ("the second reserved bytes", made(chunk, second=b"\1\0\0\0"), used),
-        ("no object", made(chunk | {"object": 0}), "an acknowledgement of no object"),
+        ("no object", made(chunk | {"object": 0}), "ACK has no object ID"),
     ]
     values: list[tuple[str, dict[str, int]]] = [
         ("CHUNK of nothing", chunk | {"value": 0}),
@@ -286,7 +289,7 @@ def invalid_acks() -> list[Case]:
         (
             name,
             made(f),
-            f"an acknowledgement of kind {f['kind']} at {f['offset']} with {f['value']}",
+            f"invalid ACK: kind {f['kind']}, offset {f['offset']}, value {f['value']}",
         )
         for name, f in values
     ]

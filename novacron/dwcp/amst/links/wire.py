@@ -184,19 +184,19 @@ def read_header(data: Data, seed: int | None, max_chunk: int = MAX_CHUNK_BYTES) 
     """
     header = bytes(data)
     if len(header) != HEADER_BYTES:
-        raise _frame_error(f"a header of {len(header)} bytes")
+        raise _frame_error(f"invalid header size {len(header)}")
     magic, version, *fields, reserved = _HEADER.unpack_from(header)
     # Check magic and version first: another version may put the checksum elsewhere.
     if magic != MAGIC:
-        raise _frame_error(f"not a frame: it begins with {magic:08x}")
+        raise _frame_error(f"invalid frame magic {magic:08x}")
     if version != VERSION:
-        raise _frame_error(f"a frame of version {version}, not {VERSION}")
+        raise _frame_error(f"frame version is {version}, expected {VERSION}")
     if seed is not None:
         (check,) = _U32.unpack_from(header, _HEADER.size)
         if check != crc32(memoryview(header)[: _HEADER.size], seed):
-            raise _frame_error("a header whose checksum does not hold, or of another link")
+            raise _frame_error("header checksum mismatch (corrupt, or from another link)")
     if reserved != _NO_RESERVED_8:
-        raise _frame_error("a header whose reserved bytes are in use")
+        raise _frame_error("nonzero reserved bytes in frame header")
     frame = Frame(*fields)
     if fault := _validate_frame(frame, max_chunk):
         sizes = f"{frame.raw_size} and {frame.wire_size}"
@@ -212,11 +212,11 @@ def _validate_frame(frame: Frame, max_chunk: int) -> str:
     """Return why a frame header is invalid, or "" if it is valid."""
     data = frame.type == FrameType.DATA
     if frame.flags & ~DELTA or (frame.flags and not data):
-        return "unknown flags"
+        return "invalid frame flags"
     if frame.codec >= CODECS or (frame.codec and not data):
-        return "an unknown codec"
+        return "invalid frame codec"
     if bool(frame.base) != bool(frame.flags & DELTA):
-        return "a base without a delta, or a delta without a base"
+        return "delta flag and base must be set together"
     match frame.type:
         case FrameType.HELLO | FrameType.HELLO_ACK:
             return _validate_hello(frame)
@@ -230,52 +230,52 @@ def _validate_frame(frame: Frame, max_chunk: int) -> str:
             return _validate_control(frame, range(ACK_BYTES, MAX_ACKS * ACK_BYTES + 1, ACK_BYTES))
         case FrameType.BYE:
             return _validate_control(frame, range(1))
-    return "an unknown type"
+    return "unknown frame type"
 
 
 def _validate_hello(frame: Frame) -> str:
     if frame.wire_size != HELLO_PAYLOAD_BYTES or frame.raw_size:
-        return "a hello of another size"
+        return "invalid HELLO size"
     if frame.epoch or frame.sequence:
-        return "a hello that is not the first frame"
+        return "HELLO is not the first frame"
     if frame.object or frame.generation or frame.offset:
-        return "a hello that names an object"
+        return "HELLO has object fields set"
     return ""
 
 
 def _validate_content(frame: Frame, max_chunk: int) -> str:
     if not 0 < frame.raw_size <= min(max_chunk, MAX_CHUNK_BYTES):
-        return "content of no bytes, or of more than was agreed"
+        return "content is empty or exceeds the negotiated size"
     max_size = frame.raw_size + CHECKSUM_BYTES
     if not frame.codec and not frame.flags & DELTA:
         if frame.wire_size != max_size:
-            return "a payload that is not the content and its checksum"
+            return "payload size does not match content plus checksum"
     elif frame.wire_size <= CHECKSUM_BYTES + (DELTA_BYTES if frame.flags & DELTA else 0):
-        return "coded content of no bytes"
+        return "encoded content is empty"
     elif frame.wire_size > max_size:
-        return "coded content that is larger than the content"
+        return "encoded content exceeds the raw size"
     if not frame.object:
-        return "content of no object"
+        return "content frame has no object ID"
     if frame.offset > MAX_FILE_BYTES - frame.raw_size:
-        return "content beyond the end of any file"
+        return "content exceeds the maximum file size"
     return ""
 
 
 def _validate_marker(frame: Frame, wire_size: int) -> str:
     if frame.wire_size != wire_size or frame.raw_size:
-        return "a payload of another size than its type has"
+        return "invalid payload size for the frame type"
     if not frame.object:
-        return "a mark in no object"
+        return "ZERO or END frame has no object ID"
     if frame.offset > MAX_FILE_BYTES:
-        return "a mark beyond the end of any file"
+        return "offset exceeds the maximum file size"
     return ""
 
 
 def _validate_control(frame: Frame, wire_sizes: range) -> str:
     if frame.wire_size not in wire_sizes or frame.raw_size:
-        return "a payload of another size than its type has"
+        return "invalid payload size for the frame type"
     if frame.object or frame.generation or frame.offset:
-        return "a control frame that names an object"
+        return "control frame has object fields set"
     return ""
 
 
@@ -296,7 +296,7 @@ def check_content(payload: Data) -> memoryview:
     """
     view = memoryview(payload).cast("B")
     if len(view) <= CHECKSUM_BYTES:
-        raise _frame_error(f"a payload of {len(view)} bytes cannot hold content")
+        raise _frame_error(f"payload of {len(view)} bytes is too short")
     content = view[:-CHECKSUM_BYTES]
     (expected,) = _U32.unpack_from(view, len(content))
     found = crc32(content)
@@ -319,10 +319,10 @@ def read_zero_run(frame: Frame, payload: Data) -> int:
     """Decode the length of a ZERO frame's run; raise FrameError if it is out of range."""
     data = bytes(payload)
     if len(data) != ZERO_PAYLOAD_BYTES:
-        raise _frame_error(f"a zero run of {len(data)} bytes of payload")
+        raise _frame_error(f"invalid zero run payload size {len(data)}")
     (size,) = _U64.unpack(data)
     if not 0 < size <= MAX_FILE_BYTES - frame.offset:
-        raise _frame_error(f"a zero run of {size} bytes at {frame.offset}")
+        raise _frame_error(f"invalid zero run of {size} bytes at offset {frame.offset}")
     return int(size)
 
 
@@ -355,13 +355,13 @@ def read_acks(payload: Data) -> list[Ack]:
     """Decode the acknowledgements in an ACK payload; raise FrameError if invalid."""
     data = bytes(payload)
     if len(data) % ACK_BYTES or not 1 <= len(data) // ACK_BYTES <= MAX_ACKS:
-        raise _frame_error(f"acknowledgements of {len(data)} bytes")
+        raise _frame_error(f"invalid ACK payload size {len(data)}")
     acks = []
     for kind, reserved, number, generation, reserved_too, offset, value in _ACK.iter_unpack(data):
         if not AckKind.CHUNK <= kind <= AckKind.BASE:
-            raise _frame_error(f"an acknowledgement of kind {kind}")
+            raise _frame_error(f"unknown ACK kind {kind}")
         if reserved != _NO_RESERVED_3 or reserved_too != _NO_RESERVED_4:
-            raise _frame_error("an acknowledgement whose reserved bytes are in use")
+            raise _frame_error("nonzero reserved bytes in ACK")
         ack = Ack(kind, number, generation, offset, value)
         if fault := _validate_ack(ack):
             raise _frame_error(fault)
@@ -382,12 +382,12 @@ def _validate_ack(ack: Ack) -> str:
         case AckKind.REFUSED:
             valid = 1 <= ack.value <= 0xFFFF and ack.offset <= MAX_ERRNO
         case _:
-            return f"an acknowledgement of kind {ack.kind}"
+            return f"unknown ACK kind {ack.kind}"
     if not ack.object:
-        return "an acknowledgement of no object"
+        return "ACK has no object ID"
     size = 0 if ack.kind == AckKind.REFUSED else ack.value
     if not valid or ack.offset > MAX_FILE_BYTES - size:
-        return f"an acknowledgement of kind {ack.kind} at {ack.offset} with {ack.value}"
+        return f"invalid ACK: kind {ack.kind}, offset {ack.offset}, value {ack.value}"
     return ""
 
 
@@ -402,8 +402,8 @@ def read_hello(hello: Data) -> tuple[bytes, int]:
     """
     data = bytes(hello)
     if len(data) < HEADER_BYTES + HELLO_PAYLOAD_BYTES:
-        raise _frame_error(f"a hello of {len(data)} bytes")
+        raise _frame_error(f"truncated HELLO of {len(data)} bytes")
     frame = read_header(data[:HEADER_BYTES], None, MAX_CHUNK_BYTES)
     if frame.type != FrameType.HELLO:
-        raise _frame_error(f"a connection that begins with a frame of type {frame.type}")
+        raise _frame_error(f"expected HELLO, got a frame of type {frame.type}")
     return data[HEADER_BYTES : HEADER_BYTES + LINK_ID_BYTES], frame.stream

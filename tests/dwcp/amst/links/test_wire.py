@@ -101,7 +101,7 @@ def test_any_kind_of_bytes_is_read(view: Any) -> None:
 
 @pytest.mark.parametrize("size", [0, 63, 65])
 def test_a_header_has_64_bytes(size: int) -> None:
-    with pytest.raises(FrameError, match=f"a header of {size} bytes"):
+    with pytest.raises(FrameError, match=f"header size {size}$"):
         wire.read_header(bytes(size), SEED)
 
 
@@ -164,7 +164,7 @@ def test_a_zero_run_ends_where_files_can() -> None:
     room = wire.MAX_FILE_BYTES - ZEROS.offset
     assert wire.read_zero_run(ZEROS, wire.write_zero_run(room)) == room
     for size in (0, room + 1, 2**64 - 1):
-        with pytest.raises(FrameError, match="a zero run of"):
+        with pytest.raises(FrameError, match="zero run"):
             wire.read_zero_run(ZEROS, size.to_bytes(8, "big"))
     for length in (0, 7, 9):
         with pytest.raises(FrameError, match=f"{length} bytes of payload"):
@@ -181,7 +181,7 @@ def test_one_to_127_acknowledgements_make_a_payload() -> None:
     ack = Ack(AckKind.READ, 1)
     assert wire.read_acks(wire.write_acks([ack] * 127)) == [ack] * 127
     for count in (0, 128):
-        with pytest.raises(FrameMisuseError, match=f"there are {count}"):
+        with pytest.raises(FrameMisuseError, match=f"count {count}"):
             wire.write_acks([ack] * count)
     for size in (0, 31, 33, 128 * 32):
         with pytest.raises(FrameError, match=f"of {size} bytes"):
@@ -210,11 +210,11 @@ def test_an_error_number_that_is_not_known_is_read_as_a_failed_system_call() -> 
 
 
 def test_a_connection_that_begins_with_something_else_names_no_link() -> None:
-    with pytest.raises(FrameError, match="a hello of 95 bytes"):
+    with pytest.raises(FrameError, match="HELLO of 95 bytes"):
         wire.read_hello(bytes(95))
     with pytest.raises(FrameError, match="begins with 47455420"):
         wire.read_hello(b"GET / HTTP/1.1".ljust(112))
     with pytest.raises(FrameError, match="a frame of type 3"):
         wire.read_hello(reference.header(DATA, SEED) + bytes(48))
-    with pytest.raises(FrameError, match="a hello of another size"):
+    with pytest.raises(FrameError, match="invalid HELLO size"):
         wire.read_hello(reference.header(GOOD["HELLO"] | {"wire_size": 33}, SEED) + bytes(48))
