@@ -171,22 +171,21 @@ static void zstd_is_not_believed(void)
                           &err) == NC_ERR_OK &&
           size > 0);
     forge(both, NC_CODEC_ZSTD, 0, 0, coded, size, NULL);
-    forge(1, NC_CODEC_ZSTD, 0, 0, coded, size, "not agreed on");
+    forge(1, NC_CODEC_ZSTD, 0, 0, coded, size, "not negotiated");
     forge(both, NC_CODEC_LZ4, 0, 0, coded, size, "lz4");
-    forge(both, NC_CODEC_ZSTD, 0, 0, coded, size - 1, "ends early");
+    forge(both, NC_CODEC_ZSTD, 0, 0, coded, size - 1, "truncated");
     coded[size] = 0;
-    forge(both, NC_CODEC_ZSTD, 0, 0, coded, size + 1, "follow a chunk");
+    forge(both, NC_CODEC_ZSTD, 0, 0, coded, size + 1, "trailing bytes");
     /* It declares what it is not. */
     CHECK(nc_codec_encode(codec, NC_CODEC_ZSTD, 3, content, CHUNK - 1, coded, sizeof coded, &size,
                           &err) == NC_ERR_OK);
-    forge(both, NC_CODEC_ZSTD, 0, 0, coded, size, "declares 65535 bytes, 65536 were agreed on");
+    forge(both, NC_CODEC_ZSTD, 0, 0, coded, size, "declares 65535 bytes, expected 65536");
     size = make_bomb(UINT64_C(1) << 40, 1u << 17);
-    forge(both, NC_CODEC_ZSTD, 0, 0, coded, size,
-          "declares 1099511627776 bytes, 65536 were agreed on");
+    forge(both, NC_CODEC_ZSTD, 0, 0, coded, size, "declares 1099511627776 bytes, expected 65536");
     size = make_bomb(CHUNK, 1u << 17);
-    forge(both, NC_CODEC_ZSTD, 0, 0, coded, size, "cannot be decoded");
+    forge(both, NC_CODEC_ZSTD, 0, 0, coded, size, "cannot decode");
     memset(coded, 0, 64);
-    forge(both, NC_CODEC_ZSTD, 0, 0, coded, 64, "no frame of zstd");
+    forge(both, NC_CODEC_ZSTD, 0, 0, coded, 64, "invalid zstd frame of");
     nc_codec_close(codec);
 }
 
@@ -211,7 +210,7 @@ static void lz4_is_not_believed(void)
     forge(both, NC_CODEC_LZ4, 0, 0, coded, CHUNK / 4, "lz4");
     CHECK(nc_codec_encode(codec, NC_CODEC_LZ4, 1, content, CHUNK / 2, coded, sizeof coded, &size,
                           &err) == NC_ERR_OK);
-    forge(both, NC_CODEC_LZ4, 0, 0, coded, size, "has 32768 bytes, not 65536");
+    forge(both, NC_CODEC_LZ4, 0, 0, coded, size, "has 32768 bytes, expected 65536");
     nc_codec_close(codec);
 }
 
@@ -224,17 +223,17 @@ static void differences_are_not_believed(void)
     put32(coded, nc_crc32(0, base, CHUNK));
     put32(coded + 4, (uint32_t)size);
     forge(all, NC_CODEC_RAW, NC_FRAME_DELTA, 3, coded, 8 + size, NULL);
-    forge(nc_codec_available(), NC_CODEC_RAW, NC_FRAME_DELTA, 3, coded, 8 + size, "not agreed on");
+    forge(nc_codec_available(), NC_CODEC_RAW, NC_FRAME_DELTA, 3, coded, 8 + size, "not negotiated");
     put32(coded + 4, (uint32_t)size + 1);
-    forge(all, NC_CODEC_RAW, NC_FRAME_DELTA, 3, coded, 8 + size, "declares");
+    forge(all, NC_CODEC_RAW, NC_FRAME_DELTA, 3, coded, 8 + size, "invalid delta size");
     put32(coded + 4, UINT32_MAX);
-    forge(all, NC_CODEC_ZSTD, NC_FRAME_DELTA, 3, coded, 8 + size, "declares 4294967295 bytes");
+    forge(all, NC_CODEC_ZSTD, NC_FRAME_DELTA, 3, coded, 8 + size, "delta size 4294967295");
     put32(coded + 4, (uint32_t)size);
     /* The first literal. */
     coded[8 + 2] ^= 1;
-    forge(all, NC_CODEC_RAW, NC_FRAME_DELTA, 3, coded, 8 + size, "another checksum");
+    forge(all, NC_CODEC_RAW, NC_FRAME_DELTA, 3, coded, 8 + size, "checksum mismatch");
     put32(coded + 4, (uint32_t)size - 1);
-    forge(all, NC_CODEC_RAW, NC_FRAME_DELTA, 3, coded, 8 + size - 1, "ends early");
+    forge(all, NC_CODEC_RAW, NC_FRAME_DELTA, 3, coded, 8 + size - 1, "invalid zero run");
 }
 
 /* The receiver says so, and the stream lives. */

@@ -193,7 +193,7 @@ static void refuse_what_cannot_be_a_stream(void)
     }
     CHECK(nc_rdma_channel_open(rdma, 4, 1024u * 1024, &channel, &err) == NC_ERR_OK);
     CHECK(nc_amst_link_rdma(pair.b.link, channel, 4, &err) == NC_ERR_INVALID);
-    CHECK_TEXT(err.reason, "slots of 1048576 bytes for frames of up to 1048660");
+    CHECK_TEXT(err.reason, "RDMA slots of 1048576 bytes are too small for frames of up to 1048660");
     close_engines(&pair);
     nc_rdma_close(rdma);
 }

@@ -56,7 +56,7 @@ static void a_library_that_is_not_there_or_another_one_is_unavailable_and_is_tri
     CHECK(nc_codec_load(NC_CODEC_ZSTD, "libnonesuch.so.9", &err) == NC_ERR_UNAVAILABLE);
     CHECK(strstr(err.reason, "libnonesuch.so.9") != NULL);
     CHECK(nc_codec_load(NC_CODEC_LZ4, "libzstd.so.1", &err) == NC_ERR_UNAVAILABLE);
-    CHECK_TEXT(err.reason, "the library has no LZ4_versionString");
+    CHECK_TEXT(err.reason, "codec library lacks symbol LZ4_versionString");
     CHECK(nc_codec_load(NC_CODEC_COUNT, NULL, &err) == NC_ERR_INVALID);
     CHECK(nc_codec_load(-1, NULL, &err) == NC_ERR_INVALID);
     CHECK(nc_codec_load(NC_CODEC_RAW, NULL, &err) == NC_ERR_OK);
@@ -235,25 +235,25 @@ static void a_frame_of_zstd_that_lies_is_refused_before_it_costs_anything(struct
     struct nc_err err;
 
     CHECK(decode(codec, NC_CODEC_ZSTD, honest, sizeof honest, 100, &err) == NC_ERR_OK);
-    REFUSED(NC_CODEC_ZSTD, bomb, sizeof bomb, 100, "cannot be decoded");
-    REFUSED(NC_CODEC_ZSTD, blocks, sizeof blocks, 100, "cannot be decoded");
-    REFUSED(NC_CODEC_ZSTD, little, sizeof little, 100, "cannot be decoded");
+    REFUSED(NC_CODEC_ZSTD, bomb, sizeof bomb, 100, "cannot decode");
+    REFUSED(NC_CODEC_ZSTD, blocks, sizeof blocks, 100, "cannot decode");
+    REFUSED(NC_CODEC_ZSTD, little, sizeof little, 100, "cannot decode");
     REFUSED(NC_CODEC_ZSTD, huge, sizeof huge, 100,
-            "declares 1152921504606846976 bytes, 100 were agreed on");
-    REFUSED(NC_CODEC_ZSTD, wide, sizeof wide, 256, "a window of 268435456 bytes for 256");
-    REFUSED(NC_CODEC_ZSTD, narrow, sizeof narrow, 256, "a window of 2048 bytes for 256");
+            "declares 1152921504606846976 bytes, expected 100");
+    REFUSED(NC_CODEC_ZSTD, wide, sizeof wide, 256, "268435456 bytes exceeds the chunk size 256");
+    REFUSED(NC_CODEC_ZSTD, narrow, sizeof narrow, 256, "2048 bytes exceeds the chunk size 256");
     REFUSED(NC_CODEC_ZSTD, dictionary, sizeof dictionary, 100, "dictionary");
     REFUSED(NC_CODEC_ZSTD, silent, sizeof silent, 100, "declares no size");
-    REFUSED(NC_CODEC_ZSTD, reserved, sizeof reserved, 100, "does not hold");
-    REFUSED(NC_CODEC_ZSTD, skippable, sizeof skippable, 100, "no frame of zstd");
-    REFUSED(NC_CODEC_ZSTD, endless, sizeof endless, 100, "no frame of zstd");
+    REFUSED(NC_CODEC_ZSTD, reserved, sizeof reserved, 100, "invalid zstd frame header");
+    REFUSED(NC_CODEC_ZSTD, skippable, sizeof skippable, 100, "invalid zstd frame of");
+    REFUSED(NC_CODEC_ZSTD, endless, sizeof endless, 100, "invalid zstd frame of");
     memcpy(two, honest, sizeof honest);
     memcpy(two + sizeof honest, skippable, sizeof skippable);
-    REFUSED(NC_CODEC_ZSTD, two, sizeof two, 100, "10 bytes follow a chunk");
+    REFUSED(NC_CODEC_ZSTD, two, sizeof two, 100, "10 trailing bytes");
     memcpy(two + sizeof honest, honest, sizeof honest);
-    REFUSED(NC_CODEC_ZSTD, two, 2 * sizeof honest, 100, "10 bytes follow a chunk");
+    REFUSED(NC_CODEC_ZSTD, two, 2 * sizeof honest, 100, "10 trailing bytes");
     memcpy(two, skippable, sizeof skippable);
-    REFUSED(NC_CODEC_ZSTD, two, sizeof two, 100, "no frame of zstd");
+    REFUSED(NC_CODEC_ZSTD, two, sizeof two, 100, "invalid zstd frame of");
     CHECK(decode(codec, NC_CODEC_ZSTD, honest, sizeof honest, 100, &err) == NC_ERR_OK);
 }
 
@@ -269,12 +269,12 @@ static void a_block_of_lz4_that_lies_is_refused(struct nc_codec *codec)
     uint8_t much[300] = {0xf0, 85};
     struct nc_err err;
 
-    REFUSED(NC_CODEC_LZ4, bomb, sizeof bomb, 100, "none of 100 bytes");
-    REFUSED(NC_CODEC_LZ4, far, sizeof far, 100, "none of 100 bytes");
-    REFUSED(NC_CODEC_LZ4, literals, sizeof literals, 100, "none of 100 bytes");
-    REFUSED(NC_CODEC_LZ4, nothing, sizeof nothing, 100, "has 0 bytes, not 100");
-    REFUSED(NC_CODEC_LZ4, much, sizeof much, 100, "is none of 100");
-    REFUSED(NC_CODEC_LZ4, nothing, 0, 100, "is damaged");
+    REFUSED(NC_CODEC_LZ4, bomb, sizeof bomb, 100, "does not decode to 100 bytes");
+    REFUSED(NC_CODEC_LZ4, far, sizeof far, 100, "does not decode to 100 bytes");
+    REFUSED(NC_CODEC_LZ4, literals, sizeof literals, 100, "does not decode to 100 bytes");
+    REFUSED(NC_CODEC_LZ4, nothing, sizeof nothing, 100, "has 0 bytes, expected 100");
+    REFUSED(NC_CODEC_LZ4, much, sizeof much, 100, "too large for 100");
+    REFUSED(NC_CODEC_LZ4, nothing, 0, 100, "corrupt");
     /* What an offset of zero gives differs between versions: bytes, but never too many. */
     (void)decode(codec, NC_CODEC_LZ4, nowhere, sizeof nowhere, 100, &err);
     CHECK(decode(codec, NC_CODEC_LZ4, much, 102, 100, &err) == NC_ERR_OK);

@@ -29,12 +29,12 @@ static void refused(const char *soname, const char *fault, const char *reason)
 static void a_library_that_is_not_there_or_computes_wrongly_is_unavailable(void)
 {
     refused("libnonesuch.so.9", "", "libnonesuch.so.9");
-    refused(INCOMPLETE, "", "libcrypto has no HMAC");
-    refused(FAKE, "cipher", "AES-256-GCM of Fake 1.0 computes wrongly");
-    refused(FAKE, "tag", "AES-256-GCM of Fake 1.0 computes wrongly");
-    refused(FAKE, "nocontext", "AES-256-GCM of Fake 1.0 computes wrongly");
-    refused(FAKE, "nokey", "AES-256-GCM of Fake 1.0 computes wrongly");
-    refused(FAKE, "hash", "HMAC-SHA256 of Fake 1.0 computes wrongly");
+    refused(INCOMPLETE, "", "libcrypto lacks symbol HMAC");
+    refused(FAKE, "cipher", "AES-256-GCM of Fake 1.0 failed its self-test");
+    refused(FAKE, "tag", "AES-256-GCM of Fake 1.0 failed its self-test");
+    refused(FAKE, "nocontext", "AES-256-GCM of Fake 1.0 failed its self-test");
+    refused(FAKE, "nokey", "AES-256-GCM of Fake 1.0 failed its self-test");
+    refused(FAKE, "hash", "HMAC-SHA256 of Fake 1.0 failed its self-test");
 }
 
 static void after_a_failure_another_library_may_be_tried_and_then_it_stays(void)
@@ -109,7 +109,7 @@ static void whatever_is_changed_is_noticed_and_leaves_nothing_behind(void)
         tag[bit / 8] ^= (uint8_t)(1 << bit % 8);
     }
     CHECK(nc_aead_unseal(opener, 8, "header", 6, sealed, 64, out, tag, &err) == NC_ERR_INTEGRITY);
-    CHECK_TEXT(err.reason, "the tag of sequence 8 does not hold");
+    CHECK_TEXT(err.reason, "authentication tag mismatch at sequence 8");
     CHECK(nc_aead_unseal(opener, UINT64_C(7) << 32, "header", 6, sealed, 64, out, tag, &err) ==
           NC_ERR_INTEGRITY);
     CHECK(nc_aead_unseal(opener, 7, "Header", 6, sealed, 64, out, tag, &err) == NC_ERR_INTEGRITY);

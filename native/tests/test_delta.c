@@ -209,21 +209,21 @@ static void what_does_not_describe_the_block_is_refused_and_nothing_is_written(v
     struct nc_err err;
 
     CHECK(nc_delta_decode(base, 0, base, out, sizeof out, &err) == NC_ERR_INTEGRITY);
-    REFUSED("leads past the end", 101);
-    REFUSED("no such literals", 99);
-    REFUSED("too many", 100, 0);
-    REFUSED("no such literals", 99, 0);
-    REFUSED("no such literals", 99, 2, 1, 1);
-    REFUSED("no such literals", 90, 10, 1, 1, 1);
-    REFUSED("too many", 99, 1, 1, 1);
-    REFUSED("leads past the end", 0x80 | 100, 0);
-    REFUSED("leads past the end", 0x80);
-    REFUSED("leads past the end", 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f);
-    REFUSED("leads past the end", 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1);
-    REFUSED("leads past the end", 1, 1, 7, 0, 1, 7);
-    REFUSED("leads past the end", 1, 1, 7);
-    REFUSED("no such literals", 1, 0x80 | 1, 0);
-    REFUSED("no such literals", 1, 0xff, 0xff, 0xff, 0xff, 0x0f, 1, 2, 3);
+    REFUSED("invalid zero run", 101);
+    REFUSED("invalid literal run", 99);
+    REFUSED("trailing bytes", 100, 0);
+    REFUSED("invalid literal run", 99, 0);
+    REFUSED("invalid literal run", 99, 2, 1, 1);
+    REFUSED("invalid literal run", 90, 10, 1, 1, 1);
+    REFUSED("trailing bytes", 99, 1, 1, 1);
+    REFUSED("invalid zero run", 0x80 | 100, 0);
+    REFUSED("invalid zero run", 0x80);
+    REFUSED("invalid zero run", 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f);
+    REFUSED("invalid zero run", 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1);
+    REFUSED("invalid zero run", 1, 1, 7, 0, 1, 7);
+    REFUSED("invalid zero run", 1, 1, 7);
+    REFUSED("invalid literal run", 1, 0x80 | 1, 0);
+    REFUSED("invalid literal run", 1, 0xff, 0xff, 0xff, 0xff, 0x0f, 1, 2, 3);
     CHECK(nc_delta_decode(base, 1, base, out, 0, &err) == NC_ERR_INTEGRITY);
     CHECK(nc_delta_decode(base, 0, base, out, 0, &err) == NC_ERR_OK);
 }

@@ -99,7 +99,7 @@ static void test_nonsense_is_refused(void)
                                        "9")));
     CHECK(says("ok", FIELDS("list\0many")));
     memset(longest, 'x', sizeof longest);
-    CHECK(says("at most 131072 bytes", longest, sizeof longest));
+    CHECK(says("131072 bytes", longest, sizeof longest));
     memset(longest, 0, sizeof longest);
     CHECK(says("2047 fields", longest, 4000));
     CHECK(strstr(ask(FIELDS("hello"), 17), "16 descriptors") != NULL);
@@ -143,7 +143,7 @@ static void test_a_process_is_kept_over_an_upgrade(void)
                             "9")));
     while (strstr(ask(FIELDS("list"), 0), "signal 9") == NULL)
         (void)nanosleep(&(struct timespec){.tv_nsec = 1000000}, NULL);
-    CHECK(says("its memory is gone", FIELDS("memory\0kept")));
+    CHECK(says("no guest RAM", FIELDS("memory\0kept")));
     CHECK(says("ok", FIELDS("forget\0kept")));
     CHECK_TEXT(ask(FIELDS("list"), 0), "ok");
 }

@@ -82,7 +82,7 @@ static void a_device_and_a_port_that_can_be_used_are_chosen(void)
     options.port = 256;
     CHECK(nc_rdma_open(&options, &rdma, &err) == NC_ERR_INVALID);
     CHECK(code_with("", "nonesuch", &err) == NC_ERR_NOT_FOUND);
-    CHECK_TEXT(err.reason, "there is no RDMA device nonesuch");
+    CHECK_TEXT(err.reason, "RDMA device nonesuch not found");
     CHECK(code_with("", "siw0", &err) == NC_ERR_UNAVAILABLE);
     CHECK_TEXT(err.reason, "siw0 is neither InfiniBand nor RoCE");
     nc_rdma_close(NULL);
@@ -230,8 +230,8 @@ static void the_limit_on_locked_memory_is_named(void)
     CHECK(setrlimit(RLIMIT_MEMLOCK, &low) == 0);
     CHECK(channel_with("regenomem", &err) == NC_ERR_DENIED);
     CHECK(err.os_errno == ENOMEM);
-    CHECK(strstr(err.reason,
-                 "ibv_reg_mr may not lock 32768 bytes: RLIMIT_MEMLOCK is 65536 bytes") != NULL);
+    CHECK(strstr(err.reason, "ibv_reg_mr cannot lock 32768 bytes: RLIMIT_MEMLOCK is 65536 bytes") !=
+          NULL);
     CHECK(channel_with("regeperm", &err) == NC_ERR_DENIED);
     CHECK(err.os_errno == EPERM);
     CHECK(channel_with("noqp", &err) == NC_ERR_DENIED);
@@ -257,7 +257,7 @@ static void slots_that_no_device_could_serve_are_refused(void)
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++)
         CHECK(nc_rdma_channel_open(rdma, wrong[i][0], wrong[i][1], &channel, &err) ==
               NC_ERR_INVALID);
-    CHECK(strstr(err.reason, "rxe0 moves at most 8388608 at once") != NULL);
+    CHECK(strstr(err.reason, "rxe0's message limit of 8388608") != NULL);
     CHECK(channel == NULL);
     nc_rdma_close(rdma);
 }
@@ -279,7 +279,7 @@ static void a_peer_whose_figures_make_no_sense_is_refused(void)
     bad = good;                                                                                    \
     bad.field = value;                                                                             \
     CHECK(nc_rdma_channel_connect(channel, &bad, &err) == NC_ERR_INVALID);                         \
-    CHECK(strstr(err.reason, "peer's " name) != NULL)
+    CHECK(strstr(err.reason, "invalid " name) != NULL)
     REFUSED(slots, 1, "number of slots");
     REFUSED(slots, 1025, "number of slots");
     REFUSED(slot_bytes, 4096, "slot size");

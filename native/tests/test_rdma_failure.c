@@ -81,7 +81,7 @@ static void a_peer_that_is_gone_does_not_answer(void)
     nc_rdma_channel_close(pair.channels[1]);
     pair.channels[1] = NULL;
     CHECK(send_one(pair.channels[0], 10, &err) == NC_ERR_OK);
-    check_ended(pair.channels[0], NC_ERR_SYSTEM, "the peer does not answer (status 12");
+    check_ended(pair.channels[0], NC_ERR_SYSTEM, "the peer is not responding (status 12");
     close_pair(&pair);
 }
 
@@ -125,7 +125,7 @@ static void a_peer_that_is_gone_is_missed_without_a_write_to_make(void)
         nc_rdma_channel_close(pair.channels[1]);
         pair.channels[1] = NULL;
         wait_for_failure(pair.channels[0]);
-        check_ended(pair.channels[0], NC_ERR_SYSTEM, "the peer does not answer (status 12");
+        check_ended(pair.channels[0], NC_ERR_SYSTEM, "the peer is not responding (status 12");
         close_pair(&pair);
     }
 }
@@ -251,7 +251,7 @@ static void a_peer_that_breaks_the_rules_is_told_from_one_that_fails(void)
 
         CHECK(i == 0 ? code == NC_ERR_OK && count == 1 : code == NC_ERR_PROTOCOL);
     }
-    check_ended(pair.channels[1], NC_ERR_PROTOCOL, "slot 3, which was not its to write");
+    check_ended(pair.channels[1], NC_ERR_PROTOCOL, "slot 3, for which it had no credit");
     close_pair(&pair);
 
     pair = open_pair(4, 8, 4096);
@@ -259,7 +259,7 @@ static void a_peer_that_breaks_the_rules_is_told_from_one_that_fails(void)
     liar->receive[2] = NC_RDMA_HELD;
     CHECK(nc_rdma_channel_release(liar, 2, &err) == NC_ERR_OK);
     CHECK(send_one(liar, 10, &err) == NC_ERR_OK);
-    check_ended(pair.channels[0], NC_ERR_PROTOCOL, "returned slot 2, which holds nothing of ours");
+    check_ended(pair.channels[0], NC_ERR_PROTOCOL, "returned slot 2, which was not in use");
     close_pair(&pair);
 
     pair = open_pair(4, 4, 4096);
@@ -268,14 +268,14 @@ static void a_peer_that_breaks_the_rules_is_told_from_one_that_fails(void)
     liar->credits.slots[liar->credits.count - 1] = 0;
     liar->idle.slots[liar->idle.count - 1] = 0;
     CHECK(send_one(liar, 5000, &err) == NC_ERR_OK);
-    check_ended(pair.channels[1], NC_ERR_PROTOCOL, "5000 bytes into a slot of 4096");
+    check_ended(pair.channels[1], NC_ERR_PROTOCOL, "5000 bytes into a 4096-byte slot");
     close_pair(&pair);
 
     pair = open_pair(4, 4, 4096);
     liar = pair.channels[0];
     liar->peer.rkey++;
     CHECK(send_one(liar, 10, &err) == NC_ERR_OK);
-    check_ended(liar, NC_ERR_SYSTEM, "may not be written (status 10");
+    check_ended(liar, NC_ERR_SYSTEM, "not writable (status 10");
     check_ended(pair.channels[1], NC_ERR_SYSTEM, "request flushed");
     close_pair(&pair);
 }

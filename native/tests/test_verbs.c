@@ -44,7 +44,7 @@ static void a_library_that_does_not_fit_is_unavailable(void)
     CHECK(nc_verbs_open("libnonesuch.so.9", &verbs, &err) == NC_ERR_UNAVAILABLE);
     CHECK(strstr(err.reason, "libnonesuch.so.9") != NULL);
     CHECK(nc_verbs_open(INCOMPLETE, &verbs, &err) == NC_ERR_UNAVAILABLE);
-    CHECK_TEXT(err.reason, "libibverbs has no ibv_query_port@IBVERBS_1.1");
+    CHECK_TEXT(err.reason, "libibverbs lacks symbol ibv_query_port@IBVERBS_1.1");
     CHECK(verbs == NULL);
     CHECK(nc_verbs_open(UNVERSIONED, &verbs, &err) == NC_ERR_UNAVAILABLE);
     CHECK(strstr(err.reason, "ibv_get_device_list@IBVERBS_1.1") != NULL);

@@ -38,9 +38,9 @@ def test_the_library_says_which_one_it_is() -> None:
     ("library", "fault", "reason"),
     [
         ("libnonesuch.so.9", "", "libnonesuch.so.9"),
-        ("fake", "cipher", "AES-256-GCM of Fake 1.0 computes wrongly"),
-        ("fake", "tag", "AES-256-GCM of Fake 1.0 computes wrongly"),
-        ("fake", "hash", "HMAC-SHA256 of Fake 1.0 computes wrongly"),
+        ("fake", "cipher", "AES-256-GCM of Fake 1.0 failed its self-test"),
+        ("fake", "tag", "AES-256-GCM of Fake 1.0 failed its self-test"),
+        ("fake", "hash", "HMAC-SHA256 of Fake 1.0 failed its self-test"),
     ],
 )
 def test_a_library_that_is_missing_or_computes_wrongly_is_unavailable(

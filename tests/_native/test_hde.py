@@ -61,7 +61,7 @@ def test_the_constants_are_those_of_the_c_side() -> None:
     ("codec_name", "library", "reason"),
     [
         ("zstd", "libnonesuch.so.9", "libnonesuch.so.9"),
-        ("lz4", "libzstd.so.1", "the library has no LZ4_versionString"),
+        ("lz4", "libzstd.so.1", "lacks symbol LZ4_versionString"),
     ],
 )
 def test_a_library_that_is_missing_or_another_one_is_unavailable(

@@ -156,9 +156,9 @@ def test_a_peer_that_is_gone_is_noticed_by_the_next_message(
     left, right = channels
     right.close()
     assert send(left, b"x")
-    with pytest.raises(NativeFailureError, match="the peer does not answer"):
+    with pytest.raises(NativeFailureError, match="retries exceeded"):
         receive(left)
-    with pytest.raises(NativeFailureError, match="the peer does not answer"):
+    with pytest.raises(NativeFailureError, match="retries exceeded"):
         receive(left)
 
 

@@ -192,7 +192,7 @@ BAD: list[tuple[str, Any, str]] = [
     ("maybe", 4, "from 1 to 3"),
     ("maybe", True, "from 1 to 3"),  # an int in Python, and not on the wire
     ("maybe", 1.0, "from 1 to 3"),
-    ("inner", [], "inner is bad: it is no map"),
+    ("inner", [], "inner is invalid: the value is not a map"),
     ("inner", {}, "inner is bad: number is missing"),
     ("inner", {"number": 10}, "inner is bad: number must be"),
     ("inners", [], "inners must be a list of 1 to 3 items"),
@@ -206,7 +206,7 @@ BAD: list[tuple[str, Any, str]] = [
 def test_a_field_that_is_wrong_is_named_with_what_it_has_to_be(
     field: str, value: Any, why: str
 ) -> None:
-    with pytest.raises(MessageError, match="a peer sent a bad Outer") as caught:
+    with pytest.raises(MessageError, match="invalid Outer") as caught:
         unpack(Outer, msgpack.packb({**GOOD, field: value}))
     assert why in caught.value.why
 
@@ -222,7 +222,7 @@ def test_this_side_cannot_send_what_the_other_would_refuse(
 
 @pytest.mark.parametrize("value", [None, [], "text", 5, b""])
 def test_a_body_that_is_no_map_is_refused(value: Any) -> None:
-    with pytest.raises(MessageError, match="no map"):
+    with pytest.raises(MessageError, match="not a map"):
         unpack(Outer, msgpack.packb(value))
 
 
@@ -242,7 +242,7 @@ def test_a_key_of_a_newer_release_is_ignored() -> None:
 
 def test_a_key_twice_is_refused() -> None:
     packed = msgpack.packb("number") + b"\x01"
-    with pytest.raises(MessageError, match="same key twice"):
+    with pytest.raises(MessageError, match="duplicate key"):
         unpack(Inner, b"\x82" + packed + packed)
 
 
@@ -259,7 +259,7 @@ class Heavy(Message):
 def test_a_body_is_bounded_both_ways() -> None:
     most = MAX_BODY_BYTES - len(msgpack.packb({"data": bytes(100_000)})) + 100_000
     assert unpack(Heavy, pack(Heavy(data=bytes(most)))).data == bytes(most)
-    with pytest.raises(MessageError, match="are the most"):
+    with pytest.raises(MessageError, match="the limit is"):
         pack(Heavy(data=bytes(most + 1)))
     with pytest.raises(MessageError, match="larger than"):
         unpack(Heavy, msgpack.packb({"data": bytes(most + 1)}))

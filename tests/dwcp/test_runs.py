@@ -64,11 +64,11 @@ def test_whatever_unpacks_packs_to_the_same_bytes(packed: bytes, chunks: int) ->
     ("packed", "why"),
     [
         (b"\x00\x00", "empty"),
-        (b"\x00\x01\x00\x01", "belongs to the one before"),
+        (b"\x00\x01\x00\x01", "adjacent"),
         (b"\x05\x06", "of 10"),
-        (b"\x00", "cut off"),
-        (b"\x80", "cut off"),
-        (b"\x80\x00\x01", "longer than it need be"),
+        (b"\x00", "truncated"),
+        (b"\x80", "truncated"),
+        (b"\x80\x00\x01", "non-canonical"),
         (b"\xff" * 11, "too large"),
     ],
 )

@@ -55,7 +55,7 @@ def test_the_vectors_hold(case: dict[str, Any]) -> None:
 
 @pytest.mark.parametrize("count", [1, 3])
 def test_missing_and_surplus_leaves_are_noticed(count: int) -> None:
-    with pytest.raises(ValueError, match=f"{count} leaves of 2"):
+    with pytest.raises(ValueError, match=f"{count} checksums for 2"):
         tree_hash(8192, 4096, array("I", range(count)))
 
 

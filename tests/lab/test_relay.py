@@ -272,11 +272,11 @@ def test_what_makes_no_sense_is_refused_and_changes_nothing() -> None:
 def test_a_relay_that_has_ended_says_so_and_leaves_nothing(no_leaks: None) -> None:
     with wan() as path:
         path.relay.close()
-        with pytest.raises(LabError, match="has ended"):
+        with pytest.raises(LabError, match="has exited"):
             path.relay.statistics()
     with wan() as path:
         assert "wan0" not in path.lab.namespace("c").run(["ip", "-br", "link"])
-        with pytest.raises(LabError, match="has ended"):
+        with pytest.raises(LabError, match="has exited"):
             Relay(path.a, path.b)  # the device's name is taken
 
 

@@ -89,8 +89,8 @@ def test_why_says_what_was_measured_and_which_key_holds() -> None:
     [
         (True, 200, False, "dctcp", ""),
         (True, 1500, True, "dctcp", ""),
-        (False, 200, True, "cubic", "the other end did not agree on ECN"),
-        (True, 20_300, False, "bbr", "no dctcp over a wide-area hop: the round trip is 20.3 ms"),
+        (False, 200, True, "cubic", "the peer did not negotiate ECN"),
+        (True, 20_300, False, "bbr", "dctcp is not used on a wide-area path: the RTT is 20.3 ms"),
     ],
 )
 def test_a_connection_that_is_made_may_not_bear_dctcp(
@@ -125,10 +125,16 @@ INTERNET = PathClass("internet", "bbr", "round trip 40 ms")
         ("htcp", DATACENTER, Policy(), "cubic", ""),
         ("dctcp", DATACENTER, ALLOWED, "dctcp", ""),
         ("dctcp", DATACENTER, Policy(), "cubic", "dwcp.acp.dctcp is off"),
-        ("dctcp", INTERNET, ALLOWED, "bbr", "no datacenter's path"),
-        ("dctcp", DATACENTER, ALLOWED._replace(mode="internet"), "cubic", "no datacenter's path"),
+        ("dctcp", INTERNET, ALLOWED, "bbr", "not a datacenter path"),
+        ("dctcp", DATACENTER, ALLOWED._replace(mode="internet"), "cubic", "not a datacenter path"),
         ("bbr", DATACENTER, Policy(permitted=frozenset({"cubic"})), "cubic", "may not use it"),
-        ("dctcp", PathClass("internet", "reno", ""), Policy(setting="reno"), "reno", "says so"),
+        (
+            "dctcp",
+            PathClass("internet", "reno", ""),
+            Policy(setting="reno"),
+            "reno",
+            "dwcp.amst.congestion",
+        ),
     ],
 )
 def test_the_answering_end_uses_what_was_asked_for_where_its_own_policy_permits(

@@ -124,7 +124,7 @@ async def test_beside_others_one_stream_yields_to_loss_until_they_are_gone(
     found = pacer.statistics()
     assert found["state"] == "contest"
     assert found["senders"] == 1
-    assert "others fill it" in found["why"]
+    assert "other flows" in found["why"]
     assert set(link.names) == {"reno"}
     await passes(pacer, 2.5)
     assert set(link.names) == {"cubic"}
@@ -140,8 +140,8 @@ async def test_beside_others_one_stream_yields_to_loss_until_they_are_gone(
     [
         (AcpSettings(queue="off"), "", "tcp", "dwcp.acp.queue is off"),
         (AcpSettings(fairness="greedy"), "", "tcp", "dwcp.acp.fairness is greedy"),
-        (AcpSettings(), "it is on the same host", "tcp", "it is on the same host"),
-        (AcpSettings(), "", "rdma", "RDMA has no queue to pace for"),
+        (AcpSettings(), "the peer is on the same host", "tcp", "the peer is on the same host"),
+        (AcpSettings(), "", "rdma", "RDMA links are not paced"),
     ],
 )
 async def test_it_says_why_it_does_not_pace(

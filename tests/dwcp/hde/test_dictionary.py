@@ -46,14 +46,14 @@ DAMAGED: list[tuple[bytes, str]] = [
     (ONE[:20], "ends after 20 bytes"),
     (ONE[:-1], "cut short: 8191 of 8192"),
     (ONE[: HEADER.size], "cut short: 0 of 8192"),
-    (ONE + b"\0", "bytes follow"),
-    (ONE[:-1] + bytes([ONE[-1] ^ 1]), "SHA-256 is another"),
-    (b"\x37\xa4\x30\xec" + ONE[4:], "no dictionary of novacron"),
-    (ONE[:4] + b"\x02" + ONE[5:], "its format is 2"),
-    (serialize_dictionary(1, b"no dictionary of zstd"), "no zstd dictionary"),
+    (ONE + b"\0", "extra data"),
+    (ONE[:-1] + bytes([ONE[-1] ^ 1]), "SHA-256"),
+    (b"\x37\xa4\x30\xec" + ONE[4:], "not a NovaCron dictionary"),
+    (ONE[:4] + b"\x02" + ONE[5:], "format 2"),
+    (serialize_dictionary(1, b"no dictionary of zstd"), "not a zstd dictionary"),
     (serialize_dictionary(0, CONTENT), "id cannot be 0"),
     (serialize_dictionary(0x8000, CONTENT), "id cannot be 32768"),
-    (HEADER.pack(b"NCZD", 1, 1, MAX_BYTES + 1, bytes(32)), "are the most"),
+    (HEADER.pack(b"NCZD", 1, 1, MAX_BYTES + 1, bytes(32)), "exceeds the limit"),
 ]
 
 
@@ -84,7 +84,7 @@ def test_a_node_goes_on_with_the_shipped_one_where_its_own_is_cut_short(tmp_path
     codec.load()
     assert [one.id for one in codec.dictionaries] == [1]
     (fault,) = codec.faults
-    assert "cut short" in str(fault)
+    assert "truncated" in str(fault)
 
 
 def test_one_that_zstd_does_not_take_is_done_without(tmp_path: Path) -> None:

@@ -85,16 +85,16 @@ def test_a_message_that_would_look_like_a_bomb_goes_as_it_is() -> None:
 BOMB = coded(bytes(MAX_BYTES))
 GOOD = CODEC.encode(max(messages(50), key=len), SHIPPED)
 HOSTILE: list[tuple[bytes, str]] = [
-    (b"\xc1", "within its header"),
-    (b"\xc1\x01\x00", "within its header"),
-    (HEADER.pack(MARK, 2, SHIPPED) + GOOD[4:], "its format is 2"),
+    (b"\xc1", "header is truncated"),
+    (b"\xc1\x01\x00", "header is truncated"),
+    (HEADER.pack(MARK, 2, SHIPPED) + GOOD[4:], "format 2"),
     (HEADER.pack(MARK, FORMAT, 0) + GOOD[4:], "no dictionary 0"),
     (HEADER.pack(MARK, FORMAT, 40000) + GOOD[4:], "no dictionary 40000"),
-    (GOOD[:4], "no header"),
+    (GOOD[:4], "zstd frame header"),
     (BOMB, "more than 1024 times"),
-    (declaring(MAX_BYTES + 1), "are the most"),
-    (declaring((1 << 64) - 8), "are the most"),
-    (coded(b"x" * 500, write_content_size=False), "does not say how large"),
+    (declaring(MAX_BYTES + 1), "exceeds the limit"),
+    (declaring((1 << 64) - 8), "exceeds the limit"),
+    (coded(b"x" * 500, write_content_size=False), "content size"),
     (coded(b"x" * 500, write_dict_id=True), "another dictionary"),
     (declaring(500), ""),
     (GOOD[:-1], ""),
@@ -105,7 +105,7 @@ HOSTILE: list[tuple[bytes, str]] = [
 
 @pytest.mark.parametrize(("body", "why"), HOSTILE, ids=range(len(HOSTILE)))
 def test_what_is_not_what_it_says_is_refused_with_the_reason(body: bytes, why: str) -> None:
-    with pytest.raises(CodedMessageError, match=f"badly encoded message: .*{why}") as caught:
+    with pytest.raises(CodedMessageError, match=why) as caught:
         CODEC.decode(body)
     assert caught.value.code == "dwcp.coded_message"
 

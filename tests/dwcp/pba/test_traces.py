@@ -42,5 +42,5 @@ def test_each_format_gives_bytes_a_second(tmp_path, encoding):
 )
 def test_a_file_without_a_trace_gets_the_list_of_formats(tmp_path, content):
     (tmp_path / "file").write_bytes(content)
-    with pytest.raises(ValueError, match=r"holds no trace.*iperf3"):
+    with pytest.raises(ValueError, match=r"no bandwidth trace.*iperf3"):
         read_traces(tmp_path / "file")

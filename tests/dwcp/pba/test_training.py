@@ -62,7 +62,7 @@ def test_training_says_what_its_samples_lack(series, words):
     [
         (lambda arrays: arrays.pop("gates"), "missing"),
         (lambda arrays: arrays.update(gates=numpy.zeros(3)), "shape"),
-        (lambda arrays: arrays["heads"].fill(numpy.nan), "no weights"),
+        (lambda arrays: arrays["heads"].fill(numpy.nan), "invalid weights"),
         (lambda arrays: arrays["head_bias"].fill(500), "far from"),
         (lambda arrays: arrays["head_bias"].fill(0), "no band"),
     ],

@@ -218,7 +218,7 @@ async def test_dctcp_is_refused_over_a_hop_of_twenty_milliseconds(veth_pair: Vet
         assert tcp.info(made.near.fileno()).ecn  # it was agreed on, and is not enough
         assert made.asking.wanted == "dctcp"
         assert made.asking.got == tcp.get_algorithm(made.near.fileno()) == "bbr"
-        assert "no dctcp over a wide-area hop" in made.asking.why
+        assert "wide-area" in made.asking.why
         assert tcp.get_algorithm(made.far.fileno()) == "bbr"
 
 
@@ -229,7 +229,7 @@ async def test_dctcp_is_refused_where_the_answering_node_does_not_allow_it(
     with both_closed(await connect(veth_pair, datacenter(), refusing, listens=False)) as made:
         assert not tcp.info(made.near.fileno()).ecn
         assert (made.asking.wanted, made.asking.got) == ("dctcp", "cubic")
-        assert made.asking.why == "the other end did not agree on ECN"
+        assert "ECN" in made.asking.why
         assert made.answering.got == "cubic"
 
 

@@ -144,7 +144,7 @@ def test_a_device_removed_in_mid_transfer_ends_both_sides(rxe_pair: RxePair) -> 
                 channels[0].device.open_channel(SLOTS, SLOT_BYTES)
             assert not channels[1].device.lost
             channels[0].close()
-            assert "the peer does not answer" in fails(channels[1])
+            assert "peer is not responding" in fails(channels[1])
     assert not rxe_pair.left.exists()
     assert rxe_pair.right.exists()
 
@@ -165,7 +165,7 @@ def test_a_pulled_cable_ends_whoever_sends(rxe_pair: RxePair) -> None:
         run("ip", "link", "set", rxe_pair.left.veth.interface, "down")
         # An interface that is down takes its routes along: rxe sees that it cannot even send.
         for channel in channels:
-            assert re.search("does not answer|queue pair operation error", fails(channel))
+            assert re.search("not responding|queue pair operation error", fails(channel))
 
 
 def test_a_peer_that_is_gone_is_missed_by_whoever_only_waits(rxe_pair: RxePair) -> None:
@@ -173,7 +173,7 @@ def test_a_peer_that_is_gone_is_missed_by_whoever_only_waits(rxe_pair: RxePair) 
         exchange(channels, 1 << 20, lambda: False)
         channels[1].close()
         deadline = time.monotonic() + DEADLINE_SECONDS
-        with pytest.raises(NativeFailureError, match="the peer does not answer"):
+        with pytest.raises(NativeFailureError, match="peer is not responding"):
             while readable([channels[0]], max(0, deadline - time.monotonic())):
                 receive(channels[0])
 
@@ -216,7 +216,7 @@ def test_a_process_that_is_killed_is_missed_by_its_peer(rxe_pair: RxePair) -> No
         process.send_signal(signal.SIGKILL)
         # At once: the device of a process that is being ended still acknowledges the last writes, and
         # then there is no credit left to find out with, and nobody who will return one.
-        assert "the peer does not answer" in fails(channel)
+        assert "peer is not responding" in fails(channel)
 
 
 def test_a_process_that_may_not_lock_memory_is_told_the_limit(rxe_pair: RxePair) -> None:

@@ -201,14 +201,14 @@ async def test_a_device_that_is_removed_in_mid_transfer_leaves_it_to_tcp(
             # The stream is gone a little before its supervisor hears of it.
             await until(lambda side=side: shown(side)["rdma"]["got"] == "off", PATIENCE)
         assert "RDMA device rxe0 was removed" in shown(a)["rdma"]["why"]
-        assert "does not answer" in shown(b)["rdma"]["why"]
+        assert "not responding" in shown(b)["rdma"]["why"]
         assert shown(a)["mover"] == shown(b)["mover"] == "tcp"
         await until(lambda: not a.rdma.usable, PATIENCE)
         assert a.rdma.why == "device rxe0 was removed or failed"
         assert b.rdma.usable
     said = warnings(caplog)
     assert [line for line in said if b.id in line] == [
-        f"RDMA with {b.id} cannot be used, TCP is: RDMA device rxe0 was removed"
+        f"cannot use RDMA with {b.id}, falling back to TCP: RDMA device rxe0 was removed"
     ]
     assert len(said) == 2, said
 
@@ -224,7 +224,7 @@ async def test_a_node_alone_with_a_device_uses_tcp_without_a_word(
         assert shown(a)["rdma"] == {
             "wanted": "auto",
             "got": "off",
-            "why": "the other node has none",
+            "why": "the peer has no RDMA device",
         }
         assert shown(b)["rdma"] == {"wanted": "off", "got": "off", "why": "dwcp.amst.rdma is off"}
     assert warnings(caplog) == []

@@ -190,7 +190,7 @@ def test_a_rest_makes_it_find_the_rate_anew() -> None:
             seconds=st.floats(0, 2),
             delivered_bytes=st.integers(0, 10**9),
             smoothed_rtt=st.sampled_from([0.0, 1e-5, 0.001, 0.02, 0.3, 20.0]),
-            least_rtt=st.sampled_from([0.0, 1e-5, 0.001, 0.02]),
+            min_rtt=st.sampled_from([0.0, 1e-5, 0.001, 0.02]),
         ),
         max_size=200,
     ),

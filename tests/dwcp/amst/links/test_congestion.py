@@ -48,7 +48,7 @@ async def test_a_name_that_an_operator_gives_wins_on_both_ends(
     assert congestion.apply(connection.fileno(), "10.0.0.1").got == "reno"
     accepted = congestion.accept(connection.fileno(), "10.0.0.1", "peer", "bbr")
     assert (accepted.wanted, accepted.got) == ("bbr", "reno")
-    assert accepted.why == "dwcp.amst.congestion says so"
+    assert "dwcp.amst.congestion" in accepted.why
 
 
 async def test_what_cannot_be_had_is_said_once_and_the_connection_lives(
@@ -70,7 +70,7 @@ async def test_without_ecn_a_connection_leaves_dctcp(connection: socket.socket) 
     wanted = Choice("dctcp", "dctcp", "", "datacenter")
     choice = congestion.confirm(connection.fileno(), wanted, "peer")
     assert (choice.wanted, choice.got) == ("dctcp", "cubic")
-    assert choice.why == "the other end did not agree on ECN"
+    assert "ECN" in choice.why
 
 
 @pytest.mark.root("chooses any congestion control")

@@ -229,14 +229,14 @@ async def test_a_node_with_version_1_only_is_spoken_to_in_that(
         other = await b.links.link_to(a.id)
         await move(link, other, 1_000_000)
         (shown,) = a.links.statistics()
-        assert "speaks no newer one" in shown["why"]
+        assert "no newer version" in shown["why"]
 
 
 async def test_version_3_alone_does_not_fall_back(make_side: MakeSide) -> None:
     a, b = make_side(1), make_side(2)
     a.versions, b.versions = (3,), (1,)
     async with sides(a, b):
-        with pytest.raises(LinkRefusedError, match="no version of the transport in common"):
+        with pytest.raises(LinkRefusedError, match="protocol version"):
             await a.links.link_to(b.node.address)
         assert (len(a.links), len(b.links)) == (0, 0)
 
@@ -245,7 +245,7 @@ async def test_a_node_that_moves_no_data_is_named_with_what_to_do(make_side: Mak
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         b.node.network.remove_handler("amst.link")
-        with pytest.raises(LinkRefusedError, match="does not move data") as caught:
+        with pytest.raises(LinkRefusedError, match="does not accept data") as caught:
             await a.links.link_to(b.node.address)
         assert caught.value.remedy
 
@@ -406,7 +406,7 @@ async def test_the_other_node_hears_that_a_link_was_closed(make_side: MakeSide) 
         ended = sum(LINKS_ENDED.values.values())
         a.supervisor().end(LinkLostError("the link was closed", why="for the test"))
         reason = await other.wait_ended()
-        assert "the other node closed the link" in reason.what
+        assert "peer closed" in reason.what
         assert "for the test" in reason.why
         await until(lambda: not len(a.links) and not len(b.links))
         assert sum(LINKS_ENDED.values.values()) == ended + 2
@@ -419,7 +419,7 @@ async def test_a_link_on_which_nothing_moves_is_closed(
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         link = await a.links.link_to(b.node.address)
-        assert "nothing moved" in (await link.wait_ended()).why
+        assert "idle" in (await link.wait_ended()).why
         await until(lambda: not len(a.links) and not len(b.links))
 
 
@@ -434,7 +434,7 @@ async def test_a_link_with_an_earlier_run_of_a_node_is_left_at_once(
         session = await a.links.session_with(b.id)
         monkeypatch.setattr(type(session.peer), "boot_id", "a later one")
         reason = await link.wait_ended()
-        assert "started again" in reason.why
+        assert "restarted" in reason.why
         await until(lambda: not len(a.links))
         assert await a.links.link_to(b.id) is not link
 
@@ -469,7 +469,7 @@ async def test_a_node_that_asks_again_gets_a_new_link_and_the_old_one_ends(
         a.links._by_peer.clear()
         old = peer_link(b)
         again = await a.links.link_to(b.id)
-        assert "opened a new one" in (await old.wait_ended()).why
+        assert "new link" in (await old.wait_ended()).why
         await until(lambda: len(b.links) == 1)
         await move(again, peer_link(b), 100_000)
 
@@ -489,6 +489,6 @@ async def test_a_bad_ask_is_refused_and_leaves_nothing(make_side: MakeSide) -> N
     a, b = make_side(1), make_side(2)
     async with sides(a, b):
         session = await a.node.network.reach(b.node.address)
-        with pytest.raises(Exception, match="a peer sent a bad LinkAsk"):
+        with pytest.raises(Exception, match="invalid LinkAsk"):
             await session.request("amst.link", b"\x80", within=60)
         assert len(b.links) == 0

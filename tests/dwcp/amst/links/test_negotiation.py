@@ -54,12 +54,12 @@ def test_two_equal_nodes_agree_on_all_and_have_nothing_to_explain() -> None:
     ("asker", "answerer", "version", "why"),
     [
         ((3, 1), (3, 1), 3, ""),
-        ((3, 1), (1,), 1, "version 1: the answering node speaks no newer one"),
-        ((1,), (3, 1), 1, "version 1: the asking node speaks no newer one"),
+        ((3, 1), (1,), 1, "version 1: the acceptor supports no newer version"),
+        ((1,), (3, 1), 1, "version 1: the initiator supports no newer version"),
         ((1,), (1,), 1, ""),
         ((3,), (3, 1), 3, ""),
-        ((4, 3), (3, 1), 3, "version 3: the answering node speaks no newer one"),
-        ((3, 1), (4, 3), 3, "version 3: the asking node speaks no newer one"),
+        ((4, 3), (3, 1), 3, "version 3: the acceptor supports no newer version"),
+        ((3, 1), (4, 3), 3, "version 3: the initiator supports no newer version"),
     ],
 )
 def test_the_best_version_that_both_speak(
@@ -74,7 +74,7 @@ def test_the_best_version_that_both_speak(
 def test_no_version_in_common_is_refused_with_both_lists(
     asker: tuple[int, ...], answerer: tuple[int, ...]
 ) -> None:
-    with pytest.raises(LinkRefusedError, match="no version") as caught:
+    with pytest.raises(LinkRefusedError, match="protocol version") as caught:
         agree({"versions": asker}, {"versions": answerer})
     assert str(asker[0]) in caught.value.why
     assert str(answerer[0]) in caught.value.why
@@ -100,21 +100,21 @@ def test_encryption_is_off_only_where_both_say_so_in_datacenter_mode(
     wanted_off = not asks or not answers
     assert bool(here.why) == (wanted_off and not off)
     if asks and not answers:
-        assert here.why == "encrypted: the asking node wants it"
+        assert here.why == "encrypted: the initiator requires encryption"
     elif answers and not asks:
-        assert here.why == "encrypted: the answering node wants it"
+        assert here.why == "encrypted: the acceptor requires encryption"
     elif both_off and not off:
-        side = "asking" if asker_mode != "datacenter" else "answering"
-        assert here.why == f"encrypted: the {side} node is not in datacenter mode"
+        side = "initiator" if asker_mode != "datacenter" else "acceptor"
+        assert here.why == f"encrypted: the {side} is not in datacenter mode"
 
 
 @pytest.mark.parametrize(
     ("asker", "answerer", "movers", "why"),
     [
         (("rdma", "tcp"), ("rdma", "tcp"), ("rdma", "tcp"), ""),
-        (("rdma", "tcp"), ("tcp",), ("tcp",), "no rdma: the answering node has none"),
-        (("tcp",), ("rdma", "tcp"), ("tcp",), "no rdma: the asking node has none"),
-        (("rdma",), ("tcp",), ("tcp",), "no rdma: the answering node has none"),
+        (("rdma", "tcp"), ("tcp",), ("tcp",), "no rdma: unavailable on the acceptor"),
+        (("tcp",), ("rdma", "tcp"), ("tcp",), "no rdma: unavailable on the initiator"),
+        (("rdma",), ("tcp",), ("tcp",), "no rdma: unavailable on the acceptor"),
         (("pigeon", "tcp"), ("tcp",), ("tcp",), ""),
     ],
 )
@@ -180,11 +180,11 @@ def test_all_reductions_together_fit_the_message() -> None:
 @pytest.mark.parametrize(
     ("asker", "change", "fault"),
     [
-        ({}, {"version": 2}, "it chose version 2"),
-        ({}, {"encryption": False}, "left the encryption out"),
-        ({"encryption": False, "mode": "internet"}, {"encryption": False}, "left the encryption"),
-        ({"max_streams": 4}, {"max_streams": 5}, "more than was asked for"),
-        ({"chunk_bytes": 65536}, {"chunk_bytes": 65537}, "more than was asked for"),
+        ({}, {"version": 2}, "version 2"),
+        ({}, {"encryption": False}, "disabled encryption"),
+        ({"encryption": False, "mode": "internet"}, {"encryption": False}, "disabled encryption"),
+        ({"max_streams": 4}, {"max_streams": 5}, "exceeded"),
+        ({"chunk_bytes": 65536}, {"chunk_bytes": 65537}, "exceeded"),
         ({}, {"codecs": ["zstd"]}, "a codec that was not offered"),
         ({}, {"movers": ["rdma"]}, "a transport that was not offered"),
     ],
@@ -194,7 +194,7 @@ def test_an_answer_that_takes_what_was_not_offered_is_refused(
 ) -> None:
     asked = negotiation.build_request(BASE._replace(**asker))
     answered = negotiation.build_response(asked, BASE, port=1)._replace(**change)
-    with pytest.raises(LinkRefusedError, match="does not fit") as caught:
+    with pytest.raises(LinkRefusedError, match="does not match") as caught:
         negotiation.initiator_agreement(asked, answered)
     assert fault in caught.value.why
 

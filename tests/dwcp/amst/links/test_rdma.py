@@ -135,7 +135,7 @@ async def test_a_device_that_fails_in_mid_transfer_leaves_it_to_tcp_and_is_looke
                 assert side.rdma.why == ""
     said = warnings(caplog)
     assert len(said) == 2
-    assert all("cannot be used, TCP is: " in line for line in said)
+    assert all("falling back to TCP: " in line for line in said)
 
 
 async def test_a_node_alone_with_rdma_uses_tcp_without_a_word(
@@ -146,7 +146,7 @@ async def test_a_node_alone_with_rdma_uses_tcp_without_a_word(
         near, far = await connect(a, b)
         await move(near, far, 1_000_000)
         assert carried(a) == carried(b) == {"tcp"}
-        assert shown(a)["rdma"]["why"] == "the other node has none"
+        assert "peer has no RDMA" in shown(a)["rdma"]["why"]
         assert shown(b)["rdma"] == {"wanted": "off", "got": "off", "why": "dwcp.amst.rdma is off"}
     assert warnings(caplog) == []
 

@@ -95,7 +95,7 @@ def test_a_bad_step_up_is_taken_back_at_once_and_fewer_are_tried() -> None:
     grow, back = result.decisions[1:3]
     assert (grow.target, back.target) == (8, 4)
     assert back.at - grow.at <= 2
-    assert "8 streams move 1.00 times what 4 did" in back.why
+    assert "8 streams reached 1.00 times the goodput of 4" in back.why
 
 
 def test_a_number_that_failed_is_not_tried_again_for_thirty_seconds() -> None:
@@ -195,7 +195,7 @@ def sample(moved: float = 100.0, streams: int = 8, **fields: Any) -> Sample:
         "limited_share": 0.0,
         "window_share": 0.0,
         "smoothed_rtt": 0.001,
-        "least_rtt": 0.001,
+        "min_rtt": 0.001,
         **fields,
     }
     return Sample(**values)
@@ -255,7 +255,7 @@ def test_a_step_up_that_the_source_could_not_feed_is_tried_again_sooner() -> Non
     assert controller.target == 16
     settle(controller, 3, starved_share=0.9)
     assert controller.history[-1].reason is Reason.GROW_TAKEN_BACK
-    assert "the source held the link" in controller.history[-1].why
+    assert "limited by the source" in controller.history[-1].why
     settle(controller, 60)
     grows = [d.at for d in controller.history if d.reason is Reason.GROW]
     assert 10 <= grows[1] - grows[0] < BACKOFF_SECONDS
@@ -324,7 +324,7 @@ SAMPLES = st.builds(
     limited_share=SHARES,
     window_share=SHARES,
     smoothed_rtt=st.floats(0, 5),
-    least_rtt=st.floats(0, 5),
+    min_rtt=st.floats(0, 5),
 )
 
 

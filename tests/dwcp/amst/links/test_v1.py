@@ -37,8 +37,8 @@ def nothing_left_open(no_leaks: None) -> None:
 async def test_a_peer_that_takes_nothing_loses_the_link() -> None:
     async with opened(send_window=64 * CHUNK, stall_seconds=PATIENCE) as (link, _):
         moving = send(link, 60 * CHUNK)
-        assert "took nothing" in str(await link.wait_ended())
-        with pytest.raises(LinkLostError, match="took nothing"):
+        assert "read no data" in str(await link.wait_ended())
+        with pytest.raises(LinkLostError, match="read no data"):
             await moving.wait()
 
 
@@ -67,14 +67,14 @@ async def test_a_peer_that_stops_within_a_frame_loses_the_link() -> None:
             payload = data + wire.content_checksum(data)
             frame = peer.frame(FrameType.DATA, payload, object=1, raw_size=CHUNK)
             await peer.stream.send_all(frame[:cut])
-            assert "middle of a frame" in str(await link.wait_ended())
+            assert "mid-frame" in str(await link.wait_ended())
 
 
 async def test_a_frame_that_began_together_with_the_one_before_counts_as_well() -> None:
     async with opened(stall_seconds=PATIENCE) as (link, peer):
         ack = peer.frame(FrameType.ACK, wire.write_acks([Ack(AckKind.READ, 9)]))
         await peer.stream.send_all(ack + b"\x4e")
-        assert "middle of a frame" in str(await link.wait_ended())
+        assert "mid-frame" in str(await link.wait_ended())
 
 
 async def test_a_peer_that_acknowledges_nothing_loses_the_link() -> None:
@@ -82,7 +82,7 @@ async def test_a_peer_that_acknowledges_nothing_loses_the_link() -> None:
         moving = send(link, CHUNK)
         frame, _ = await peer.hear()
         assert frame.type == FrameType.DATA
-        assert "acknowledged nothing" in str(await link.wait_ended())
+        assert "no acknowledgement" in str(await link.wait_ended())
         with pytest.raises(LinkLostError):
             await moving.wait()
 
@@ -212,7 +212,7 @@ async def test_a_closed_link_says_so_and_the_peer_knows() -> None:
 async def test_a_farewell_ends_the_link() -> None:
     async with opened() as (link, peer):
         await peer.notify(FrameType.BYE)
-        assert "the other node closed it" in str(await link.wait_ended())
+        assert "peer closed the link" in str(await link.wait_ended())
 
 
 async def test_the_end_of_the_stream_ends_the_link() -> None:

@@ -38,14 +38,14 @@ async def test_a_frame_out_of_its_order_ends_the_link() -> None:
     for fields in ({"sequence": 2}, {"sequence": 0}, {"stream": 1}, {"epoch": 1}):
         async with opened() as (link, peer):
             await peer.notify(FrameType.BYE, **fields)
-            await ends(link, "out of its order")
+            await ends(link, "out of order")
 
 
 async def test_a_repeated_frame_ends_the_link() -> None:
     async with opened() as (link, peer):
         frame = peer.frame(FrameType.ACK, wire.write_acks([Ack(AckKind.READ, 9)]))
         await peer.stream.send_all(frame + frame)
-        await ends(link, "out of its order")
+        await ends(link, "out of order")
 
 
 async def test_a_damaged_header_ends_the_link() -> None:
@@ -54,7 +54,7 @@ async def test_a_damaged_header_ends_the_link() -> None:
             frame = bytearray(peer.frame(FrameType.BYE))
             frame[position] ^= 1
             await peer.stream.send_all(bytes(frame))
-            await ends(link, "no frame of this link")
+            await ends(link, "invalid frame")
 
 
 async def test_damaged_content_ends_the_link_and_is_not_written() -> None:
@@ -72,7 +72,7 @@ async def test_damaged_content_ends_the_link_and_is_not_written() -> None:
 async def test_a_greeting_on_an_open_link_ends_it() -> None:
     async with opened() as (link, peer):
         await peer.stream.send_all(write_hello(FrameType.HELLO, 0, bytes(16), bytes(16), 0))
-        await ends(link, "out of its order")
+        await ends(link, "out of order")
 
 
 @pytest.mark.parametrize(
@@ -92,7 +92,7 @@ async def test_a_chunk_that_does_not_fit_fails_its_object_alone(fields: dict[str
         payload = data + wire.content_checksum(data)
         await peer.notify(FrameType.DATA, payload, object=1, **fields)
         assert [ack.kind for ack in await peer.hear_acks()] == [AckKind.REFUSED]
-        with pytest.raises(DwcpError, match="does not fit"):
+        with pytest.raises(DwcpError, match="not match"):
             await moving.wait()
         assert not any(target)
         await peer.say_chunk(0, b"y" * CHUNK)
@@ -110,7 +110,7 @@ async def test_a_run_of_zeros_that_does_not_fit_fails_its_object_alone(
         moving, _ = receive(link, CHUNK + 5)
         await peer.notify(FrameType.ZERO, wire.write_zero_run(size), object=1, offset=offset)
         assert [ack.kind for ack in await peer.hear_acks()] == [AckKind.REFUSED]
-        with pytest.raises(DwcpError, match="does not fit"):
+        with pytest.raises(DwcpError, match="not match"):
             await moving.wait()
 
 
@@ -179,7 +179,7 @@ async def test_segments_out_of_order_end_the_link() -> None:
                 link.receive_pipe(1, local.link_end.fileno(), window_bytes=CHUNK)
                 await say_segment(peer, 0, b"x")
                 await say_segment(peer, offset, b"y")
-                await ends(link, "a segment at")
+                await ends(link, "unexpected segment")
 
 
 async def test_segments_beyond_the_window_end_the_link() -> None:
@@ -189,7 +189,7 @@ async def test_segments_beyond_the_window_end_the_link() -> None:
             link.receive_pipe(1, local.link_end.fileno(), window_bytes=2 * CHUNK)
             for number in range(6):
                 await say_segment(peer, number * CHUNK, bytes(CHUNK))
-            await ends(link, "window of a stream")
+            await ends(link, "window was exceeded")
 
 
 async def test_a_segment_after_the_end_ends_the_link() -> None:
@@ -199,7 +199,7 @@ async def test_a_segment_after_the_end_ends_the_link() -> None:
             await peer.notify(FrameType.END, object=1)
             await say_segment(peer, 0, b"x")
             reason = await link.wait_ended()
-            assert "a segment at" in str(reason)
+            assert "unexpected segment" in str(reason)
 
 
 async def test_reading_more_than_was_sent_ends_the_link() -> None:
@@ -209,7 +209,7 @@ async def test_reading_more_than_was_sent_ends_the_link() -> None:
             local.program.send(b"abc")
             await peer.hear()
             await peer.acknowledge(Ack(AckKind.READ, 1, 0, 4))
-            await ends(link, "more than was sent")
+            await ends(link, "more data than was sent")
 
 
 async def test_a_byte_stream_stays_within_its_window_of_unread_bytes() -> None:

@@ -204,7 +204,7 @@ async def test_what_cannot_be_decoded_is_refused_to_the_peer_that_sent_it(
 ) -> None:
     async with ends(certificates) as (a, b):
         session = a.session(b)
-        with pytest.raises(Exception, match="badly encoded message"):
+        with pytest.raises(Exception, match="invalid compressed message"):
             await session.request("test.echo", b"\xc1\x01\x00\x01" + bytes(50), within=60)
         # The session goes on.
         assert await a.ask(b)

@@ -103,7 +103,7 @@ async def test_a_handler_that_fails_ends_its_stream_and_nothing_else(
         nodes.b.transfers.streams.register("test.echo", echo_reversed)
         async with await nodes.a.transfers.streams.open(nodes.b.id, "bug") as stream:
             assert await read_all(stream) == b""
-        assert "a byte stream's handler failed" in caplog.text
+        assert "handler failed" in caplog.text
         async with await nodes.a.transfers.streams.open(nodes.b.id, "test.echo") as stream:
             await stream.send_all(b"ab")
             await stream.send_eof()

@@ -474,7 +474,7 @@ async def test_blocks_are_taken_when_they_were_asked_for_and_at_no_other_time(
         ask = transfer.client.request
         page = Blocks(transfer.id, 0, 0, SIZE, b"", b"", True)
         for _ in range(200):
-            with pytest.raises(MessageError, match="nobody asked"):
+            with pytest.raises(MessageError, match="not requested"):
                 await ask(page, BlocksHeld)
         for tenant in ("", "a\nb", "a\n", "a b", "x" * 65):
             with pytest.raises(NovaCronError):

@@ -299,7 +299,7 @@ async def test_an_interruption_that_lasts_too_long_fails_and_says_how_to_go_on(
             await transfer.wait()
         assert caught.value.key == "dwcp.amst.retry_for"
         assert view_of(transfer).state == "failed"
-        assert "send it again" in view_of(transfer).remedy
+        assert "send again" in view_of(transfer).remedy
         await nodes.revive(nodes.b)
         nodes.wires.faults.chunk_delay = 0.0
         again = await nodes.send(source)
@@ -326,8 +326,8 @@ async def test_what_ended_is_told_of_after_a_restart(
         assert views[done.id.hex()].state == "done"
         assert views[done.id.hex()].bytes_done == CHUNK
         assert views[failed.id.hex()].state == "failed"
-        assert "there already" in views[failed.id.hex()].why
-        with pytest.raises(Exception, match="there already"):
+        assert "already exists" in views[failed.id.hex()].why
+        with pytest.raises(Exception, match="already exists"):
             await nodes.a.transfers.registry.find(failed.id.hex()).wait()
 
 
@@ -431,14 +431,12 @@ async def test_a_node_that_nobody_can_reach_yet_after_a_restart_is_waited_for(
         reached = OneSide.link_to
 
         async def unknown(self: OneSide, node: str) -> MemoryLink:
-            raise PeerUnknownError(
-                f"no node is known as {node}", why="this node knows no other yet"
-            )
+            raise PeerUnknownError(f"unknown node {node}", why="no other nodes are known yet")
 
         monkeypatch.setattr(OneSide, "link_to", unknown)
         await nodes.revive(nodes.a)
         (again,) = list(nodes.a.transfers.registry)
-        await until(lambda: "knows no other yet" in again.why)
+        await until(lambda: "no other nodes" in again.why)
         assert not again.ended
         monkeypatch.setattr(OneSide, "link_to", reached)
         await again.wait()

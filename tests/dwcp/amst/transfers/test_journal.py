@@ -232,7 +232,7 @@ def test_after_a_failed_sync_nothing_more_is_said(tmp_path: Path) -> None:
     failure = OSError(errno.EIO, "Input/output error")
     with mock.patch.object(os, "fdatasync", side_effect=failure), pytest.raises(OSError):
         journal.append(bits((0, 3)), leaves)
-    with pytest.raises(OSError, match="failed before"):
+    with pytest.raises(OSError, match="earlier sync"):
         journal.append(bits((0, 3)), leaves)
     journal.close()
 
@@ -240,7 +240,7 @@ def test_after_a_failed_sync_nothing_more_is_said(tmp_path: Path) -> None:
 def test_too_few_leaves_are_a_mistake_and_change_nothing(tmp_path: Path) -> None:
     path = tmp_path / "journal"
     journal = create_journal(path, SUBJECT)
-    with pytest.raises(ValueError, match="1 leaves for 2"):
+    with pytest.raises(ValueError, match="1 checksums for 2"):
         journal.append(bits((0, 2)), lambda first, count: array("I", [1]))
     assert journal.append(bits((0, 2)), leaves) == 2
     journal.close()

@@ -53,7 +53,7 @@ async def test_a_file_that_says_it_is_larger_than_any_disk_fails_alone(
         with pytest.raises(ObjectRefusedError, match="1 of 3 files"):
             await transfer.wait()
         (error,) = view_of(transfer).errors
-        assert (error.path, "are the most" in error.why) == ("vm/huge", True)
+        assert (error.path, "the limit is" in error.why) == ("vm/huge", True)
         assert digest(nodes.b.files / "vm" / "z") == digest(fine)
 
 
@@ -94,7 +94,7 @@ async def test_a_transfer_that_fails_in_a_way_nobody_foresaw_fails_alone(
                 patched.setattr(Sources, "entries", fail)
             else:
                 patched.setattr(ReceiveAttempt, "_accept_entries", fail)
-            with pytest.raises(DwcpError, match="not foreseen") as caught:
+            with pytest.raises(DwcpError, match="unexpectedly") as caught:
                 await (await nodes.send(source)).wait()
             assert "OverflowError: too odd" in caught.value.why
         await (await nodes.send(source)).wait()
@@ -117,5 +117,5 @@ async def test_a_stored_transfer_that_makes_no_sense_fails_alone(
         await nodes.revive(nodes.a)
         await nodes.a.transfers.registry.find(transfer.id.hex()).wait()
         assert digest(nodes.b.files / "f") == digest(source)
-        with pytest.raises(DwcpError, match="not foreseen"):
+        with pytest.raises(DwcpError, match="unexpectedly"):
             await nodes.a.transfers.registry.find(odd["id"]).wait()

@@ -94,17 +94,17 @@ def test_into_makes_the_whole_way(ground: Ground) -> None:
     ("path", "why"),
     [
         ("", "empty"),
-        ("..", "not followed"),
-        ("../outside/secret", "not followed"),
-        ("a/../../outside/secret", "not followed"),
-        ("/", "not below"),
-        ("/etc/passwd", "not below"),
+        ("..", "as a path component"),
+        ("../outside/secret", "as a path component"),
+        ("a/../../outside/secret", "as a path component"),
+        ("/", "is outside"),
+        ("/etc/passwd", "is outside"),
         ("a\0b", "control characters"),
         ("a\nb", "control characters"),
         ("a\x1b[31mb", "control characters"),
         ("a\x85b", "control characters"),
         ("a\u2028b", "control characters"),
-        ("a\udc80b", "not UTF-8"),
+        ("a\udc80b", "UTF-8"),
         ("a" * 256, "longer than 255"),
         ("ä" * 128, "longer than 255"),
         ("a/" * 2050, "longer than 4095"),
@@ -125,9 +125,9 @@ def test_what_is_no_path_inside_is_refused(ground: Ground, path: str, why: str) 
 
 
 def test_siblings_with_the_same_beginning_are_outside(ground: Ground) -> None:
-    with pytest.raises(PathDeniedError, match="not below"):
+    with pytest.raises(PathDeniedError, match="is outside"):
         ground.confinement.open_target(f"{ground.first}-2/disk", into=False)
-    with pytest.raises(PathDeniedError, match="not followed"):
+    with pytest.raises(PathDeniedError, match="as a path component"):
         ground.confinement.open_target(f"{ground.first}/../outside/secret", into=False)
 
 
@@ -157,7 +157,7 @@ def test_a_link_to_nowhere_is_not_made_good(ground: Ground) -> None:
 
 def test_a_file_on_the_way_is_refused(ground: Ground) -> None:
     (ground.first / "file").write_text("")
-    with pytest.raises(PathDeniedError, match="no directory"):
+    with pytest.raises(PathDeniedError, match="not a directory"):
         ground.confinement.open_target("file/x", into=False)
 
 
@@ -166,7 +166,7 @@ def test_nothing_that_waits_or_acts_is_opened_on_the_way(ground: Ground) -> None
     with socket.socket(socket.AF_UNIX) as sock:
         sock.bind(str(ground.first / "socket"))
         for name in ("fifo", "socket"):
-            with pytest.raises(PathDeniedError, match="no directory"):
+            with pytest.raises(PathDeniedError, match="not a directory"):
                 ground.confinement.open_target(f"{name}/x", into=False)
 
 

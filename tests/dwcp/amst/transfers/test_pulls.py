@@ -65,7 +65,7 @@ async def test_who_asked_for_a_directory_hears_what_was_left_out(
         view = view_of(transfer)
         assert view.files_skipped == 1
         assert [(each.path, each.why) for each in view.skipped] == [
-            ("vm/link", "it is a symbolic link")
+            ("vm/link", "the path is a symbolic link")
         ]
 
 
@@ -192,7 +192,7 @@ async def test_a_pull_of_a_file_that_is_there_is_refused(
         transfer = await pull(nodes, "f", to="copy")
         with pytest.raises(ObjectRefusedError) as caught:
             await transfer.wait()
-        assert "there already" in caught.value.why
+        assert "already exists" in caught.value.why
         assert old.stat().st_size == 5
         again = await pull(nodes, "f", to="copy", overwrite=True)
         await again.wait()

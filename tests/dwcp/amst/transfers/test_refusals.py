@@ -53,7 +53,7 @@ async def test_a_file_that_is_there_is_not_overwritten_unless_asked(
         transfer = await nodes.send(source)
         with pytest.raises(ObjectRefusedError, match="f was not sent") as caught:
             await transfer.wait()
-        assert f"cannot write {old}: it is there already" in caught.value.why
+        assert f"cannot write {old}: the file already exists" in caught.value.why
         assert "--overwrite" in caught.value.remedy
         assert old.read_bytes() == before
         view = view_of(transfer)
@@ -167,7 +167,7 @@ async def test_a_piece_that_changed_on_the_way_is_found_at_the_end(
         transfer = await nodes.send(source)
         with pytest.raises(ObjectRefusedError, match="was not sent") as caught:
             await transfer.wait()
-        assert "is not what was sent" in caught.value.why
+        assert "is corrupt" in caught.value.why
         assert not (nodes.b.files / "f").exists()
         assert nodes.b.parts() == []
         # Nothing of it is believed: the next one moves everything.
@@ -229,7 +229,7 @@ async def test_a_source_that_changed_between_two_attempts_is_noticed(
         else:
             with pytest.raises(ObjectRefusedError) as caught:
                 await transfer.wait()
-            assert "is not what it was when the transfer began" in caught.value.why
+            assert "has changed since" in caught.value.why
             assert not (nodes.b.files / "f").exists()
 
 
@@ -274,7 +274,7 @@ async def test_a_source_that_goes_away_fails_alone(
     [
         (("/nowhere/at/all",), SourceReadError, "No such file"),
         (("/dev/null",), SourceInvalidError, "device"),
-        (("/",), SourceInvalidError, "it is a directory"),
+        (("/",), SourceInvalidError, "is a directory"),
     ],
 )
 async def test_what_cannot_be_sent_is_said_at_once(
@@ -311,7 +311,7 @@ async def test_a_receiver_with_as_many_transfers_as_it_takes_lets_others_wait(
         await nodes.revive(nodes.b)
         nodes.wires.faults.chunk_delay = 0.005
         transfers = [await nodes.send(source) for source in sources]
-        await until(lambda: any("as many transfers" in each.why for each in transfers))
+        await until(lambda: any("too many transfers" in each.why for each in transfers))
         for transfer in transfers:
             await transfer.wait()
 
@@ -353,16 +353,16 @@ async def test_another_node_cannot_touch_a_transfer(
         transfer = await nodes.send(source)
         await nodes.wait_moved(transfer, CHUNK)
         service = nodes.b.transfers._handlers
-        with pytest.raises(Exception, match="does not know the transfer"):
+        with pytest.raises(Exception, match="transfer not found"):
             service._registry.get_for_peer(
                 Incoming, "00000000-0000-4000-8000-00000000ffff", transfer.id
             )
-        with pytest.raises(TransferRefusedError, match="another one's"):
+        with pytest.raises(TransferRefusedError, match="in use by another"):
             service._admit_transfer(
                 "00000000-0000-4000-8000-00000000ffff",
                 Begin(transfer.id, bytes(16), "x", False, False, "refuse", 1, None),
             )
-        with pytest.raises(TransferRefusedError, match="not asked for"):
+        with pytest.raises(TransferRefusedError, match="did not request"):
             service._admit_transfer(
                 nodes.a.id,
                 Begin(bytes(16), bytes(16), "x", False, False, "refuse", 1, bytes(16)),

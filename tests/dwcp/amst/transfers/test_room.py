@@ -63,7 +63,7 @@ async def test_a_disk_that_fills_up_meanwhile_fails_clearly_and_gets_its_room_ba
             with pytest.raises(TargetWriteError) as caught:
                 await transfer.wait()
             assert "No space left" in caught.value.why
-            assert "free space" in caught.value.remedy
+            assert "free disk space" in caught.value.remedy
             assert view_of(nodes.received()).state == "failed"
             assert digest(other) == kept
             await until(lambda: all(not part.stat().st_blocks for part in small.glob(".*-part")))
@@ -88,7 +88,7 @@ async def test_what_does_not_fit_leaves_the_node_its_reserve(
             transfer = await nodes.send(source)
             with pytest.raises(NoSpaceError) as caught:
                 await transfer.wait()
-            assert f"the node keeps {reserve} for itself" in caught.value.why
+            assert f"{reserve} bytes are reserved" in caught.value.why
             assert (view_of(transfer).bytes_moved > 0) == sparse
             found = os.statvfs(small)
             assert found.f_bavail * found.f_frsize > reserve

@@ -78,7 +78,7 @@ def test_the_working_directory_may_be_sent(tree: Path, monkeypatch: pytest.Monke
 
 
 def test_a_path_without_a_name_goes_alone(tree: Path) -> None:
-    with pytest.raises(SourceInvalidError, match="goes alone"):
+    with pytest.raises(SourceInvalidError, match="only source"):
         walk([f"{tree}/.", tree / "a.img"])
 
 
@@ -112,7 +112,7 @@ def test_what_is_not_there_says_so(tree: Path) -> None:
 
 def test_two_paths_cannot_arrive_under_one_name(tree: Path) -> None:
     (tree / "B" / "a.img").write_bytes(b"")
-    with pytest.raises(SourceInvalidError, match=r"another path would arrive as 'a.img'"):
+    with pytest.raises(SourceInvalidError, match=r"also named 'a.img'"):
         walk([tree / "a.img", tree / "B" / "a.img"])
 
 
@@ -136,8 +136,8 @@ def test_special_files_in_a_directory_are_skipped_and_named(tree: Path) -> None:
         entries, skipped = walk([tree])
     assert names(entries) == ALL
     assert skipped == {
-        "vm/link": "it is a symbolic link",
-        "vm/dirlink": "it is a symbolic link",
+        "vm/link": "the path is a symbolic link",
+        "vm/dirlink": "the path is a symbolic link",
         "vm/fifo": "it is a pipe",
         "vm/socket": "it is a socket",
     }

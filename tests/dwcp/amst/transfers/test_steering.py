@@ -205,7 +205,7 @@ async def test_a_cancelled_transfer_that_never_reached_the_receiver_just_ends(
     async with pair(tmp_path, certificates) as nodes:
         await nodes.b.die()
         transfer = await nodes.send(source)
-        await until(lambda: "takes no transfers" in view_of(transfer).why)
+        await until(lambda: "does not accept transfers" in view_of(transfer).why)
         await transfer.control("cancel")
         assert view_of(transfer).state == "cancelled"
         await nodes.revive(nodes.b)

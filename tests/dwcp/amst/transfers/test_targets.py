@@ -80,7 +80,7 @@ def test_the_whole_file_gets_its_name_mode_and_time(
 
 def test_what_is_there_is_overwritten_only_when_asked(place: PathHandle, tmp_path: Path) -> None:
     (tmp_path / "disk").write_text("old")
-    with pytest.raises(TargetExistsError, match="there already") as caught:
+    with pytest.raises(TargetExistsError, match="already exists") as caught:
         create_partial_file(place, TRANSFER, 3, overwrite=False)
     assert "--overwrite" in caught.value.remedy
     with create_partial_file(place, TRANSFER, 3, overwrite=True) as part:
@@ -263,9 +263,9 @@ def test_after_a_failed_sync_nothing_is_called_durable(place: PathHandle, tmp_pa
             pytest.raises(TargetWriteError, match="Input/output"),
         ):
             part.checkpoint(journal, b"\x01", lambda first, count: leaf)
-        with pytest.raises(TargetWriteError, match="failed to keep"):
+        with pytest.raises(TargetWriteError, match="earlier sync"):
             part.checkpoint(journal, b"\x01", lambda first, count: leaf)
-        with pytest.raises(TargetWriteError, match="failed to keep"):
+        with pytest.raises(TargetWriteError, match="earlier sync"):
             part.finish(0o600, TIME, overwrite=False)
     assert not any(journal.bits)
     journal.close()
@@ -285,7 +285,7 @@ def test_a_full_disk_says_what_to_do(place: PathHandle) -> None:
 
 def test_space_is_looked_at_beforehand(place: PathHandle) -> None:
     Reserve(Path("/"), 0).check(place, 1)
-    with pytest.raises(NoSpaceError, match=r"\d+ bytes are to come, and its file system has \d+"):
+    with pytest.raises(NoSpaceError, match=r"\d+ bytes are needed.* \d+ bytes free"):
         Reserve(Path("/"), 0).check(place, 1 << 62)
 
 

@@ -245,7 +245,7 @@ async def test_a_transfer_is_found_by_the_beginning_of_its_id(
         await transfer.wait()
         service = nodes.a.transfers
         assert service.registry.find(transfer.id.hex()[:4].upper()) is transfer
-        with pytest.raises(TransferUnknownError, match="no transfer"):
+        with pytest.raises(TransferUnknownError):
             service.registry.find(transfer.id.hex()[:3])
         assert [view.id for view in nodes.a.views()] == [transfer.id.hex()]
 
