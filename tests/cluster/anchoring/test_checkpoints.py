@@ -239,4 +239,4 @@ async def test_damage_below_an_anchor_is_reported_and_the_log_goes_on(node: Node
         + lines[1]
     )
     assert await node.anchors.add_checkpoint()
-    assert ["damaged" in why for why in node.anchors.conflicts.values()] == [True]
+    assert ["corrupt" in why for why in node.anchors.conflicts.values()] == [True]

@@ -53,7 +53,8 @@ async def knocking(visitor: TrustNode, *hosts: TrustNode) -> AsyncIterator[None]
                 try:
                     await session.request(STATE, pack(visitor.trust._own_trust_state()), within=60)
                 except NovaCronError as exc:
-                    if "Goodbye" not in exc.why:  # by which another one takes its place
+                    # A session is closed when another one takes its place.
+                    if "closed it normally" not in exc.why and "Goodbye" not in exc.why:
                         raise
             await trio.sleep(0.02)
 
@@ -328,7 +329,7 @@ async def test_lists_that_are_older_foreign_unsigned_or_cut_off_change_nothing(
             (document._replace(signatures={}).block(), "missing or invalid"),
             (document._replace(signatures=one_key).block(), "missing or invalid"),
             (document.block()[:-40], "truncated"),
-            (document.block()[:200] + b"!" + document.block()[201:], "damaged"),
+            (document.block()[:200] + b"!" + document.block()[201:], "corrupt"),
             (b"", "no bundle"),
             (b"-----BEGIN NOVACRON ROOTS-----\n" + b"A" * 70_000, "too large"),
         ):

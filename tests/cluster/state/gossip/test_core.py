@@ -90,7 +90,7 @@ def applied(values, changes):
 def test_every_copy_is_one_that_its_owner_had_and_all_end_the_same(seed, monkeypatch):
     world = World("abcde", seed)
     random = world.random
-    for limit in ("MAX_TOMBSTONES", "MESSAGE_BYTES", "OWNER_FANOUT"):
+    for limit in ("MAX_TOMBSTONES", "MAX_MESSAGE_BYTES", "OWNER_FANOUT"):
         monkeypatch.setattr(core, limit, random.choice([1, getattr(core, limit)]))
     cut = []
     for _ in range(1500):

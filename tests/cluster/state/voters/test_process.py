@@ -136,12 +136,12 @@ async def test_the_status_says_why_etcd_cannot_start(tmp_path: Path) -> None:
             await until(lambda: first.service.health_problem and second.service.voter_list.current)
             for node in (first, second):
                 why = (await cluster_status(node.service))["why"]
-                assert "fails: exit status 1" in why
+                assert "failing: exit status 1" in why
                 assert "address already in use" in why
         await until(
             lambda: first.service.active_file is None and not first.service.status_report().failure
         )
-        assert "fails" not in (await cluster_status(first.service))["why"]
+        assert "failing" not in (await cluster_status(first.service))["why"]
         await second.stop()
 
 

@@ -177,10 +177,10 @@ def test_however_nodes_come_and_go_the_voters_stay_odd_and_a_majority(data: st.D
     [
         ("A", 0, "the only node"),
         ("A", 1, "node-a loses the quorum until it returns, and the cluster state has no replica"),
-        ("Ab", 0, "node-b has a copy"),
-        ("ABC", 2, "one voter may be lost"),
+        ("Ab", 0, "node-b has a replica"),
+        ("ABC", 2, "loss of one voter"),
         ("ABC", 2, "set dwcp.ass.voters to 5"),
-        ("ABCDE", 0, "2 voters may be lost"),
+        ("ABCDE", 0, "loss of 2 voters"),
         ("AB-C", 0, "losing any more voters"),
         ("A-B-C", 0, "1 of 3 voters are up. Bring back one of node-b, node-c"),
     ],
