@@ -67,7 +67,7 @@ class PageStream:
 
     def set_pages_read(self, pages: int) -> None:
         """Report how many pages the receiver has read from its images, for flow control."""
-        self._images.pages_from_images = pages
+        self._images.read_pages = pages
 
     def counts(self) -> PageCounts:
         return struct_to_record(PageCounts, self._counts)
