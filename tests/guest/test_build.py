@@ -53,7 +53,7 @@ def test_a_finished_build_is_left_alone(folder: Path) -> None:
 def test_builds_at_once_make_one_guest(folder: Path) -> None:
     program = (
         "import sys; from pathlib import Path; from guest import build\n"
-        f"build.FOLDER = Path({str(folder)!r}); build.build(print)"
+        f"build.BUILD_DIR = Path({str(folder)!r}); build.build(print)"
     )
     running = [
         subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True)

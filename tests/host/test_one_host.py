@@ -23,7 +23,7 @@ def host(site: Site) -> Host:
     host = site.add_host()
     assert not host.succeeds("command -v cc gcc pip pip3")
     host.install()
-    host.follow("Pools elsewhere")
+    host.follow("Pool locations")
     host.run("sudo ip link add br0 address 02:00:00:00:00:01 mtu 9000 up type bridge")
     host.configure(vm={"pools": {"fast": "/srv/vms"}, "bridges": ["br0"]})
     host.run("sudo systemctl restart novacron")

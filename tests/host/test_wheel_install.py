@@ -19,7 +19,7 @@ def test_the_package_takes_over_a_wheel_with_its_vms_and_settings(site: Site) ->
     unit.write_text(unit.read_text().replace("TasksMax=4096", "TasksMax=5000"))
     host.run("sudo systemctl daemon-reload; sudo touch /opt/novacron/notes")
 
-    host.upgrade("Changing to the package")
+    host.upgrade("Switching to the package")
     assert not unit.exists()
     assert host.run("systemctl show --value --property TasksMax novacron") == "5000"
     assert host.run("systemctl is-enabled novacron novacron-launcher").split() == ["enabled"] * 2

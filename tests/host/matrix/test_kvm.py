@@ -27,7 +27,7 @@ def host(site: Site) -> EmulatedHost:
     template.install()
     guests.put_counter_image(template, "counter.qcow2")
     template.novacron("image import counter.qcow2")
-    template.follow("Pools elsewhere")
+    template.follow("Pool locations")
     template.configure(
         api={"tls": "on"}, vm={"pools": {"team": "/srv/vms"}, "shared_pools": ["team"]}
     )

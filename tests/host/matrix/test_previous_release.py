@@ -33,7 +33,7 @@ def upgrade(site: Site, host: Host) -> None:
     pids = host.qemu_pids()
     host.sudo = "sudo"
     host.home.chmod(0o700)
-    host.upgrade("Changing to the package")
+    host.upgrade("Switching to the package")
     site.wait_for_voters()
     assert host.qemu_pids() == pids
     assert not host.path("/etc/systemd/system/novacron.service").exists()

@@ -75,7 +75,7 @@ class DeleteImage(Operation):
     """Whether a disk stands on an image is the node's choice. If it deletes one that is needed, that disk
     cannot be read afterwards."""
 
-    all_uses: bool
+    everywhere: bool
 
     NEEDS_VM = False
     NEEDS_SPACE = False
@@ -90,17 +90,17 @@ class DeleteImage(Operation):
         return cls(node, name, everywhere=shared or choice.random.random() < 0.5)
 
     def submit(self, node: Node) -> Any:
-        return node.call("DELETE", f"{'cluster/' * self.all_uses}images/{self.name}")
+        return node.call("DELETE", f"{'cluster/' * self.everywhere}images/{self.name}")
 
     def apply(self, model: Model) -> None:
         image = model.images.pop((self.node, self.name))
-        if self.all_uses:
+        if self.everywhere:
             for node in NODES:
                 model.images.pop((node, self.name), None)
         else:
             require(not model.is_unmounted(self.node, {image.pool}), "unmounted")
 
     def excuse(self, model: Model) -> str:
-        if self.all_uses and model.unmounted:
+        if self.everywhere and model.unmounted:
             return "unmounted"
         return "may be in use" if model.vms or model.deleted else ""

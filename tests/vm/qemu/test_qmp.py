@@ -35,7 +35,7 @@ async def test_one_that_is_cut_off_in_the_middle_confuses_no_other():
         with pytest.raises(VmUnresponsiveError):
             await monitor.execute("long", {"text": "x" * 10_000_000}, within=0.1)
         assert monitor.closed
-        with pytest.raises(VmUnresponsiveError, match="closed its monitor"):
+        with pytest.raises(VmUnresponsiveError, match="connection closed"):
             await monitor.execute("query-status")
 
 

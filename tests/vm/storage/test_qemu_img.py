@@ -120,7 +120,7 @@ async def test_a_disk_in_use_is_left_alone(in_use: Path) -> None:
         (-3, "", VmUnavailableError, "killed by SIGQUIT"),
         (-11, "", VmInvalidError, "crashed with signal 11"),
         (1, "first\nqemu-img: Could not open 'x': odd\n", VmError, "Could not open 'x': odd"),
-        (3, "", VmError, "ended with 3"),
+        (3, "", VmError, "exited with 3"),
     ],
 )
 def test_a_failure_is_said_in_words(
