@@ -43,13 +43,13 @@ def test_a_class_variable_is_no_field() -> None:
 
 def test_a_copy_may_differ() -> None:
     assert Point(1)._replace(y=9) == Point(1, 9)
-    with pytest.raises(TypeError, match="takes x, y"):
+    with pytest.raises(TypeError, match="fields x, y"):
         Point(1)._replace(z=1)
 
 
 def test_what_only_another_release_knows_is_ignored_when_it_is_read() -> None:
     assert Point._read({"x": 1, "newer": 2}) == Point(1)
-    with pytest.raises(TypeError, match="needs x"):
+    with pytest.raises(TypeError, match="missing the field x"):
         Point._read({"newer": 2})
 
 
@@ -63,10 +63,10 @@ def test_nothing_can_be_changed_or_added() -> None:
 @pytest.mark.parametrize(
     ("values", "named", "words"),
     [
-        ((), {}, "needs x"),
-        ((1, 2, 3), {}, "takes x, y"),
-        ((1,), {"x": 1}, "takes x, y"),
-        ((), {"x": 1, "z": 2}, "takes x, y"),
+        ((), {}, "missing the field x"),
+        ((1, 2, 3), {}, "fields x, y"),
+        ((1,), {"x": 1}, "fields x, y"),
+        ((), {"x": 1, "z": 2}, "fields x, y"),
     ],
 )
 def test_wrong_fields_are_named(values: tuple[int, ...], named: dict[str, int], words: str) -> None:

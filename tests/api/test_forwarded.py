@@ -254,7 +254,6 @@ async def test_only_a_node_that_nobody_sees_can_be_removed(pair: Pair) -> None:
         for name, why in (("a", "itself"), ("b", "still responds")):
             refused = await client.delete(f"/api/v1/cluster/nodes/{name}")
             assert refused.status_code == 409
-
             assert f"cannot remove {name} " in refused.json()["detail"]
             assert why in refused.json()["detail"]
         pair.board.broken = True

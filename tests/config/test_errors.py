@@ -80,7 +80,7 @@ def problems(tmp_path: Path, text: str, **environ: str) -> list[str]:
         ),
         (
             "network: {seeds: [a, 2]}",
-            "node.yaml:1: network.seeds: its item 2 is not accepted; accepted: a list in brackets, each text, at most 1024 of them",
+            "node.yaml:1: network.seeds: item 2 is invalid; accepted: a list in brackets, each text, at most 1024 of them",
         ),
         (
             "boot: {criticality: high}",

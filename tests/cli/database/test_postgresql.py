@@ -103,7 +103,7 @@ def test_a_certificate_for_another_name_is_named(made: Shared, tmp_path: Path) -
     finally:
         made.server.issue_server_certificate(["localhost", "127.0.0.1"])
         made.server.reload()
-    assert "certificate is not for 127.0.0.1" in shown
+    assert "certificate does not match 127.0.0.1" in shown
     assert made.server.password not in shown
 
 

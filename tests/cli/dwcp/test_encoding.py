@@ -28,7 +28,7 @@ def test_each_way_is_a_row_and_they_add_up() -> None:
     assert "ENCODING CHUNKS CONTENT ON THE WIRE RATIO" in rows
     assert "zeros 10 10.0 MiB 0 B -" in rows
     assert "zstd 20 20.0 MiB 5.0 MiB 4.0:1" in rows
-    assert "in all 31 31.0 MiB 6.0 MiB 3.5:1" in rows
+    assert "total 31 31.0 MiB 6.0 MiB 3.5:1" in rows
     assert "delta 2 2.0 MiB 16.0 KiB 128:1" in rows
     assert not any(row.startswith("lz4") for row in rows)
 
@@ -38,7 +38,7 @@ def test_what_was_refused_what_the_cpu_was_and_why_the_codec_changed_is_said() -
     assert "3 chunks were sent in full: the receiver's base did not match" in text
     assert "4 chunks were sent raw: the encoding CPU budget was exhausted [dwcp.hde.cpu]" in text
     assert "CPU: 1.3 s (read 50 ms, encode 1.2 s)" in text
-    assert f"raw to zstd 1: {WHY} (link 12.0 MiB/s, a thread encodes 300 MiB/s, 4.0:1)" in text
+    assert f"raw to zstd 1: {WHY} (link 12.0 MiB/s, encoder 300 MiB/s per thread, 4.0:1)" in text
 
 
 def test_the_last_decisions_are_shown() -> None:

@@ -75,7 +75,7 @@ def test_where_no_replacement_goes_on_none_is_asked_for(node: Booted) -> None:
     shown = node.run("pki", "rotate", "status")
     assert "no rotation in progress" in shown
     assert "next" not in shown
-    assert "old CA" not in shown
+    assert "old authority" not in shown
     assert node.json("pki", "rotate", "status")["next"] == "novacron pki rotate begin"
 
 
@@ -160,7 +160,7 @@ def test_the_authoritys_key_is_replaced_by_one_command_a_step(node: Booted) -> N
     begun = node.json("pki", "rotate", "begin")
     new = begun["new_authority"]
     assert (begun["stage"], begun["old_authority"], begun["roots"]) == ("begun", old, 1)
-    assert "is over" not in node.run("pki", "rotate", "abort")
+    assert "Next:" not in node.run("pki", "rotate", "abort")
     again = node.json("pki", "rotate", "begin")
     assert again["new_authority"] not in (old, new)
     new = again["new_authority"]
@@ -171,9 +171,9 @@ def test_the_authoritys_key_is_replaced_by_one_command_a_step(node: Booted) -> N
     said = node.run("pki", "rotate", "status", "--wait", "1s", fails=1)
     assert "waiting for 1 of 1 nodes" in said
     assert "has not acknowledged" in said
-    assert "1 of 1 nodes are to have" in node.run("pki", "rotate", "issue")
+    assert "1 of 1 nodes need a new" in node.run("pki", "rotate", "issue")
     said = node.run("pki", "rotate", "finish", fails=1)
-    assert f"node {OTHER_ID}: it has not said" in said
+    assert f"node {OTHER_ID}: has not acknowledged" in said
     assert "--force" in said
     shown = node.json("pki", "show")
     assert (shown["authority"], shown["also_trusted"], shown["stage"]) == (new, [old], "issuing")

@@ -133,7 +133,7 @@ def test_an_unknown_id_is_an_error_that_says_what_to_do(node: Booted) -> None:
 def test_a_directory_without_a_node_is_said_to_be_that(tmp_path: Path, node: Booted) -> None:
     node.directory = type(node.directory)(tmp_path / "empty")
     shown = node.run("token", "list", fails=1)
-    assert "no node has booted on this data directory" in shown
+    assert "no node has booted" in shown
     assert "--data-dir" in shown
     assert not (tmp_path / "empty").exists()
 

@@ -179,7 +179,7 @@ def test_the_first_measured_path_overrules_the_devices_at_once() -> None:
     assert (told.name, told.measured) == (INTERNET, True)
     # From now on there is something to hold on to.
     assert node.review({"a": DATACENTER}, 3.0) is None
-    assert "internet until it is 30 s old" in node.mode.why
+    assert "internet until the 30 s" in node.mode.why
     told = node.review({"a": DATACENTER}, 32.0)
     assert told is not None
     assert told.name == DATACENTER
