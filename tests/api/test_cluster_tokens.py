@@ -335,7 +335,7 @@ async def test_there_are_only_so_many_and_dead_ones_do_not_count(
     monkeypatch.setattr("novacron.cluster.tokens.table.MAX_TOKENS", 2)
     first, _ = await cluster.token()
     await cluster.token(ttl=60.0)
-    with pytest.raises(TokenLimitError, match="2 usable"):
+    with pytest.raises(TokenLimitError, match="2 valid"):
         await cluster.token()
     await cluster.first.revoke(first)
     await cluster.token()
@@ -392,7 +392,7 @@ async def test_what_is_revoked_or_unknown_is_not_rotated(cluster: Cluster) -> No
     await cluster.first.revoke(id)
     with pytest.raises(TokenNotFoundError, match="revoked"):
         await cluster.first.rotate(id, 60.0)
-    with pytest.raises(TokenNotFoundError, match="neither"):
+    with pytest.raises(TokenNotFoundError, match="0123456789abcdef"):
         await cluster.first.rotate("0123456789abcdef", 60.0)
 
 

@@ -160,4 +160,4 @@ async def test_it_looks_at_what_any_viewer_may_and_changes_nothing_of_the_node(
         denied: dict[str, Any] = records(node)[-1]
         assert denied["outcome"] == "denied"
         assert denied["action"] != "api.call"
-        assert "narrowed to tenant:acme" in denied["details"]["why"]
+        assert "restricted to tenant:acme" in denied["details"]["why"]

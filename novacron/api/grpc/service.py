@@ -246,5 +246,5 @@ class _GrpcStream:
     async def send(self, data: bytes) -> None:
         await self._exchange.send({"data": data})
 
-    async def tell(self, content: Mapping[str, Any]) -> None:
+    async def send_json(self, content: Mapping[str, Any]) -> None:
         await self._exchange.send(content)

@@ -68,7 +68,7 @@ class Download:
     async def send(self, data: bytes) -> None:
         await self._send({"type": "http.response.body", "body": data, "more_body": True})
 
-    async def tell(self, content: Mapping[str, Any]) -> None:
+    async def send_json(self, content: Mapping[str, Any]) -> None:
         self._complete = content.get("end") is True
 
     async def _cancel_on_disconnect(self, scope: trio.CancelScope) -> None:

@@ -88,11 +88,11 @@ class RemoteStream:
         else:
             await self._frames.send(BYTES, message)
 
-    def offer(self, frames: bytes) -> bool:
+    def try_send(self, frames: bytes) -> bool:
         """Decline pre-encoded WebSocket frames, since streams between nodes use other framing."""
         return False
 
-    async def tell(self, content: Mapping[str, Any]) -> None:
+    async def send_json(self, content: Mapping[str, Any]) -> None:
         await self.send(json.dumps(content))
 
     async def finish(self, problem: JsonObject | None) -> None:

@@ -119,11 +119,11 @@ class Streams(Group):
         self, caller: Caller, request: requests.OpenConsole, stream: WebSocket
     ) -> None:
         """Attach to the serial console, shared by all clients. Recent output is replayed first."""
-        machines = self._orchestration.vms
-        vm = (await machines.view(request.vm))["id"]
-        guest = await self._consoles.attach(vm, partial(machines.console, vm))
+        vms = self._orchestration.vms
+        vm = (await vms.view(request.vm))["id"]
+        guest = await self._consoles.attach(vm, partial(vms.console, vm))
         async with guest:
-            shown = await machines.log(_replay_request(request)) if request.replay else {"text": ""}
+            shown = await vms.log(_replay_request(request)) if request.replay else {"text": ""}
             await stream.accept()
             if shown["text"]:
                 await stream.send(shown["text"].encode())
@@ -138,8 +138,8 @@ class Streams(Group):
 
     async def port(self, caller: Caller, request: requests.OpenPort, stream: WebSocket) -> None:
         """Open a TCP connection to a port of the guest."""
-        machines: Any = self._orchestration.vms
-        guest = await machines.port(request.vm, request.port)
+        vms: Any = self._orchestration.vms
+        guest = await vms.port(request.vm, request.port)
         async with guest:
             await stream.accept()
             if not await _relay(stream, guest):
@@ -172,9 +172,9 @@ class Streams(Group):
         self, caller: Caller, request: requests.SendVm, stream: WebSocket | Upload
     ) -> None:
         """Import a VM from an exported archive, uploaded in the same way as an image."""
-        machines: Any = self._orchestration.vms
+        vms: Any = self._orchestration.vms
         await stream.accept()
-        task = await machines.receive(
+        task = await vms.receive(
             request.name or "", request.size, str(caller), _receive_upload(stream), request.pool
         )
         await stream.send_json(self._task_response(task))
@@ -184,9 +184,9 @@ class Streams(Group):
         the archive as its body."""
         import hashlib
 
-        machines: Any = self._orchestration.vms
+        vms: Any = self._orchestration.vms
         found = hashlib.sha256()
-        async with contextlib.aclosing(machines.send(request.vm, str(caller))) as chunks:
+        async with contextlib.aclosing(vms.send(request.vm, str(caller))) as chunks:
             # Read a chunk before accepting, so a failed export gets a normal error response.
             chunk = await anext(chunks, b"")
             await stream.accept()

@@ -121,7 +121,7 @@ async def test_the_gate_judges_and_records_calls(node: Any) -> None:
         assert (begun["target"], begun["details"]["method"]) == ("/api/v1/vms/web/start", "gRPC")
 
         for path, data, expected, says in [
-            ("VmRead", b"\xff", "INVALID_ARGUMENT", "not a novacron.v1.VmReadRequest"),
+            ("VmRead", b"\xff", "INVALID_ARGUMENT", "not a valid novacron.v1.VmReadRequest"),
             ("VmRead", b"\x0a\x02db", "NOT_FOUND", "db"),
             ("%0A%C3%A4%25", b"", "UNIMPLEMENTED", "/\nä%"),
         ]:

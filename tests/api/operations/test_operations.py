@@ -124,13 +124,13 @@ async def test_fields_come_from_path_query_and_body_by_name(node: Node) -> None:
         ({"restart": "maybe"}, "body.restart", "always, on-failure, no"),
         ({"start": "yes"}, "body.start", "true or false"),
         ({"ready": "soon"}, "body.ready", "started, agent, tcp:PORT"),
-        ({"publish": [{"host_port": 1}]}, "body.publish.0.guest_port", "is missing: Port of the"),
+        ({"publish": [{"host_port": 1}]}, "body.publish.0.guest_port", "is missing: Guest port"),
         (
             {"publish": [{"host_port": 1, "guest": 1, "guest_port": 1}]},
             "body.publish.0.guest",
             "did you mean guest_port?",
         ),
-        ({"ssh_keys": "key"}, "body.ssh_keys", "it is a list"),
+        ({"ssh_keys": "key"}, "body.ssh_keys", "a list"),
     ],
 )
 async def test_a_fault_says_where_it_is_and_what_would_do(
