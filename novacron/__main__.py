@@ -1,7 +1,5 @@
 """``python -m novacron`` is ``novacron``."""
 
-from __future__ import annotations
-
 import sys
 
 from novacron.cli import main

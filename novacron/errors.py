@@ -163,6 +163,30 @@ class DwcpError(NovaCronError):
     code = "dwcp"
 
 
+class VmError(NovaCronError):
+    """The base of errors about VMs, images and disks, and about tasks, which share their codes."""
+
+    code = "vm"
+
+
+class VmNotFoundError(VmError, NotFoundError):
+    """The VM, image, disk, snapshot or pool does not exist."""
+
+    code = "vm.not_found"
+
+
+class VmConflictError(VmError, ConflictError):
+    """The VM's state forbids the operation, or the name, port or image is in use."""
+
+    code = "vm.conflict"
+
+
+class VmInvalidError(VmError, InvalidError):
+    """A name, size, image or option that cannot work."""
+
+    code = "vm.invalid"
+
+
 class ApiError(NovaCronError):
     """An error in the REST API."""
 

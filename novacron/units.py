@@ -1,7 +1,5 @@
 """Unit types, so that a signature says what a number means."""
 
-from __future__ import annotations
-
 from typing import NewType
 
 Seconds = NewType("Seconds", float)

@@ -8,8 +8,9 @@ from __future__ import annotations
 from pathlib import Path
 from typing import cast
 
-from novacron.api.component import Services
-from novacron.api.rest.router import PREFIX, Router
+from novacron.api.operations.operation import Services
+from novacron.api.rest.call import PREFIX
+from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
 from novacron.security.access.policy import RULES, Rule
 from novacron.security.access.resources import KINDS

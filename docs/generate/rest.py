@@ -10,11 +10,11 @@ from collections import Counter
 from pathlib import Path
 from typing import Any, cast
 
-from novacron.api.component import Services
-from novacron.api.operations.operation import audit_action
+from novacron.api.operations.operation import Services, audit_action
+from novacron.api.rest.call import PREFIX
 from novacron.api.rest.openapi import build_document
 from novacron.api.rest.problems import STATUS
-from novacron.api.rest.router import PREFIX, Router
+from novacron.api.rest.router import Router
 from novacron.security import Rule
 from novacron.security.access.policy import RULES
 

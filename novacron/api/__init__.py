@@ -1,10 +1,8 @@
 """The interfaces of a node: REST, gRPC, WebSocket and the web page.
 
 ``operations`` defines every API operation and explains how to add one. Every call passes through
-``rest.gate``, which authenticates the caller, checks the role and writes the audit log.
+``gate``, which authenticates the caller, checks the role and writes the audit log.
 """
-
-from __future__ import annotations
 
 from novacron.api.component import Api
 

@@ -10,13 +10,13 @@ import trio
 
 from novacron.address import is_loopback, split_address
 from novacron.api.gate import Gate
+from novacron.api.operations.operation import Services
 from novacron.api.rest.probes import Frontend
 from novacron.api.rest.router import Router
 from novacron.cache import Cache
 from novacron.cluster.state.component import State
 from novacron.cluster.trust.component import Trust
 from novacron.component import (
-    Component,
     Criticality,
     Health,
     HealthDepth,
@@ -39,7 +39,6 @@ from novacron.monitoring import Monitoring
 from novacron.network import Network
 from novacron.orchestration.component import Orchestration
 from novacron.rates import Buckets
-from novacron.record import Record
 from novacron.security import Security
 
 if TYPE_CHECKING:
@@ -53,28 +52,6 @@ MAX_HTTP2_STREAMS = 100
 
 PROBE_TIMEOUT_SECONDS = 0.5
 """For the deep health check's connection to this node; half of the check's time limit."""
-
-
-class Services(Record):
-    """The node's components, as used by the operation handlers."""
-
-    node: NodeView
-    identity: Identity
-    security: Security
-    database: Database
-    cache: Cache | None
-    network: Network | None
-    trust: Trust | None
-    dwcp: Dwcp | None
-    environment: Environment
-    configuration: Configuration
-    directory: DataDirectory
-    api: Component
-    cluster_tokens: ClusterTokens | None = None
-    """None if the nodes share no database."""
-    orchestration: Orchestration | None = None
-    state: State | None = None
-    monitoring: Monitoring | None = None
 
 
 class Api(ReloadableComponent, ObservableComponent):

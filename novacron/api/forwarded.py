@@ -13,8 +13,8 @@ import trio
 from novacron.api.errors import ForbiddenError, StreamInvalidError
 from novacron.api.operations.caller import Caller
 from novacron.api.operations.operation import audit_action
+from novacron.api.rest.call import PREFIX
 from novacron.api.rest.problems import status_of
-from novacron.api.rest.router import PREFIX
 from novacron.api.websocket.remote import RemoteStream, error_to_json
 from novacron.component import JsonObject
 from novacron.errors import DeniedError, NovaCronError

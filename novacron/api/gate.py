@@ -25,10 +25,22 @@ from novacron.api.errors import (
     UpgradeRequiredError,
 )
 from novacron.api.operations.caller import Caller
-from novacron.api.operations.operation import add_node_prefix, audit_action, split_node_prefix
-from novacron.api.rest.call import Call, Disconnected, linger_on_close, replay_body
+from novacron.api.operations.operation import (
+    Services,
+    add_node_prefix,
+    audit_action,
+    split_node_prefix,
+)
+from novacron.api.rest.call import (
+    PREFIX,
+    SESSION_PATH,
+    Call,
+    Disconnected,
+    linger_on_close,
+    replay_body,
+)
 from novacron.api.rest.problems import incident_problem, problem_of, status_of
-from novacron.api.rest.router import PREFIX, Router
+from novacron.api.rest.router import Router
 from novacron.component import JsonObject
 from novacron.errors import DeniedError, NovaCronError, RateLimitedError
 from novacron.http.asgi import (
@@ -49,15 +61,12 @@ from novacron.security.access.policy import RULES, decide
 from novacron.security.access.token_policy import STATE_PREFIX
 
 if TYPE_CHECKING:
-    from novacron.api.component import Services
     from novacron.api.web.sessions import Sessions
     from novacron.api.websocket.streams import Streams
     from novacron.cluster.tokens.state_tokens import StateTokens
 
 log = logging.getLogger("novacron.api")
 
-SESSION_PATH = PREFIX + "/session"
-"""Where browsers log in and out."""
 
 DENIAL_COST_TOKENS = 10.0
 """Charged to the address of a denied call, so guessing is ten times slower than valid use."""

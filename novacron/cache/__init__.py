@@ -1,7 +1,5 @@
 """A read-through cache in local memory, optionally backed by a shared Redis."""
 
-from __future__ import annotations
-
 from novacron.cache.component import Cache
 from novacron.cache.memory import Listener, Loader
 

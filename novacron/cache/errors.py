@@ -1,7 +1,5 @@
 """The errors of the cache. The last word of a code is the ``kind`` in the metric of failures."""
 
-from __future__ import annotations
-
 from novacron.errors import (
     CacheError,
     DeniedError,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -18,13 +17,10 @@ from novacron.cli.client_errors import NodeRefusedError as NodeRefusedError
 from novacron.cli.client_errors import NodeResponseError as NodeResponseError
 from novacron.cli.client_errors import NodeUnreachableError as NodeUnreachableError
 from novacron.cli.client_errors import ResourceMissingError as ResourceMissingError
-from novacron.cli.context_file import LOCAL, Context, Contexts, selected_context
+from novacron.cli.context_file import LOCAL, Context, Contexts, read_token, selected_context
 from novacron.cli.endpoint import Endpoint, parse_address, port_of
 from novacron.cli.endpoint import split_address as split_address
-from novacron.data_directory import DataDirectory
 from novacron.errors import ApiError
-from novacron.installation import start_command
-from novacron.text import decode
 
 if TYPE_CHECKING:
     import argparse
@@ -40,7 +36,6 @@ WRITE_TIMEOUT_SECONDS = 35.0
 UPLOAD_TIMEOUT_SECONDS = 300.0
 """Per step of an upload; in the last one the node flushes everything to disk."""
 
-_NO_TOKEN = "the file does not contain a token"
 MAX_RESPONSE_BYTES = 16 * 1024 * 1024
 """The largest legitimate response, a large node's boot report, is far smaller."""
 
@@ -375,100 +370,3 @@ def _local_client(args: argparse.Namespace) -> NodeClient:
     client.prefix = url.path
     client.user = rights.caller_name()
     return client
-
-
-def running_address(data: DataDirectory) -> str:
-    """Return the REST address of the node running on the data directory *data*.
-
-    Raises:
-      NodeNotRunningError: No node is running there, or it is not listening yet.
-    """
-    path = data.run / "node.json"
-    try:
-        node = json.loads(path.read_bytes())
-        address, pid = node["addresses"]["rest"], int(node["pid"])
-    except FileNotFoundError as exc:
-        raise NodeNotRunningError(
-            "no node is running",
-            why=f"{path} does not exist",
-            remedy=f"start a node with `{start_command(data.root)}`, give its data directory with --data-dir, or connect to another node with --address",
-            key="system.data_dir",
-        ) from exc
-    except PermissionError as exc:
-        raise NodeDeniedError(
-            "cannot find the running node",
-            why=f"cannot read {path}: permission denied",
-            remedy="run this with sudo, or use --address and --token-file",
-        ) from exc
-    except (OSError, ValueError, KeyError, TypeError) as exc:
-        raise NodeNotRunningError(
-            "cannot find the running node",
-            why=f"{path} contains no address",
-            remedy="wait until the node is READY, or use --address",
-        ) from exc
-    if not _is_node_process(pid, path):
-        raise NodeNotRunningError(
-            "no node is running",
-            why=f"{path} is stale: process {pid} has exited",
-            remedy=f"start a node with `{start_command(data.root)}`; check the log for why it stopped",
-        )
-    return str(address)
-
-
-def _is_node_process(pid: int, path: Path) -> bool:
-    """Return whether process *pid* exists and could have written *path*.
-
-    Pids are reused: another user's process that gets the pid and listens on the node's port must
-    not receive the administrator's token.
-    """
-    writer = _owner_uid(path)
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return False
-    except PermissionError:
-        if writer == os.geteuid():
-            return False  # We could signal a process of our own.
-    # None: hidden from this user (hidepid of proc(5)), who cannot read the token either. Root: the
-    # kernel shows protected processes as root's, and root can read the token anyway.
-    return _owner_uid(Path(f"/proc/{pid}")) in (writer, 0, None)
-
-
-def _owner_uid(path: Path) -> int | None:
-    try:
-        return os.stat(path).st_uid
-    except OSError:
-        return None
-
-
-def read_token(path: Path, *, required: bool) -> str | None:
-    """Read the API token from *path*; return None if there is none and it is not *required*.
-
-    Raises:
-      NodeDeniedError: the file cannot be read.
-    """
-    try:
-        with rights.as_reader(path):
-            token = decode(path.read_bytes()).strip()
-        why = (
-            "the file is empty" if required and not token else "" if token.isascii() else _NO_TOKEN
-        )
-    except (FileNotFoundError, PermissionError, IsADirectoryError) as exc:
-        if not required:
-            return None
-        why = exc.strerror or "the file is unreadable"
-    except (OSError, UnicodeDecodeError):
-        why = _NO_TOKEN
-    if why:
-        raise NodeDeniedError(
-            f"cannot read the token file {path}",
-            why=why,
-            remedy="pass a file that contains an API token with --token-file",
-        )
-    if not token.isprintable() or " " in token:
-        raise NodeDeniedError(
-            f"cannot use the token file {path}",
-            why="the file contains whitespace or more than one line",
-            remedy="put only the token in the file",
-        )
-    return token or None

@@ -1,7 +1,5 @@
 """Errors of the command line's API calls."""
 
-from __future__ import annotations
-
 from novacron.errors import (
     ApiError,
     DeniedError,

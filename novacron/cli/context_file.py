@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from novacron import rights
+from novacron.cli.client_errors import NodeDeniedError
 from novacron.config.options import FILE_VARIABLE, overrides_from, user_directory
 from novacron.durable import make_directory, write_durably
 from novacron.errors import ApiError, InvalidError
@@ -19,6 +20,7 @@ from novacron.text import decode
 LOCAL = "local"
 """The built-in context for the node on this host."""
 VARIABLE = "NOVACRON_CONTEXT"
+_NO_TOKEN = "the file does not contain a token"
 _LOCAL_VARIABLES = (FILE_VARIABLE, "NOVACRON_DATA_DIR", "NOVACRON_SYSTEM__DATA_DIR")
 
 
@@ -130,3 +132,36 @@ def check_local(args: argparse.Namespace) -> None:
                 f"novacron: this command applies to the local host, not to context {name}",
                 file=sys.stderr,
             )
+
+
+def read_token(path: Path, *, required: bool) -> str | None:
+    """Read the API token from *path*; return None if there is none and it is not *required*.
+
+    Raises:
+      NodeDeniedError: the file cannot be read.
+    """
+    try:
+        with rights.as_reader(path):
+            token = decode(path.read_bytes()).strip()
+        why = (
+            "the file is empty" if required and not token else "" if token.isascii() else _NO_TOKEN
+        )
+    except (FileNotFoundError, PermissionError, IsADirectoryError) as exc:
+        if not required:
+            return None
+        why = exc.strerror or "the file is unreadable"
+    except (OSError, UnicodeDecodeError):
+        why = _NO_TOKEN
+    if why:
+        raise NodeDeniedError(
+            f"cannot read the token file {path}",
+            why=why,
+            remedy="pass a file that contains an API token with --token-file",
+        )
+    if not token.isprintable() or " " in token:
+        raise NodeDeniedError(
+            f"cannot use the token file {path}",
+            why="the file contains whitespace or more than one line",
+            remedy="put only the token in the file",
+        )
+    return token or None

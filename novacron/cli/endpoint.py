@@ -5,18 +5,24 @@ http.client, ssl and Trio are imported by the methods that use them: not every c
 
 from __future__ import annotations
 
+import json
+import os
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from novacron import address as addresses
 from novacron import rights, urls
 from novacron.cli.client_errors import (
+    NodeDeniedError,
+    NodeNotRunningError,
     NodeRefusedError,
     NodeResponseError,
     NodeUnreachableError,
     ProxyRefusedError,
 )
+from novacron.data_directory import DataDirectory
 from novacron.errors import ApiError
+from novacron.installation import start_command
 
 if TYPE_CHECKING:
     import http.client
@@ -316,3 +322,67 @@ def split_address(address: str) -> tuple[str, int]:
             why="expected HOST:PORT",
             remedy="use a form such as 127.0.0.1:7400 or [::1]:7400",
         ) from None
+
+
+def running_address(data: DataDirectory) -> str:
+    """Return the REST address of the node running on the data directory *data*.
+
+    Raises:
+      NodeNotRunningError: No node is running there, or it is not listening yet.
+    """
+    path = data.run / "node.json"
+    try:
+        node = json.loads(path.read_bytes())
+        address, pid = node["addresses"]["rest"], int(node["pid"])
+    except FileNotFoundError as exc:
+        raise NodeNotRunningError(
+            "no node is running",
+            why=f"{path} does not exist",
+            remedy=f"start a node with `{start_command(data.root)}`, give its data directory with --data-dir, or connect to another node with --address",
+            key="system.data_dir",
+        ) from exc
+    except PermissionError as exc:
+        raise NodeDeniedError(
+            "cannot find the running node",
+            why=f"cannot read {path}: permission denied",
+            remedy="run this with sudo, or use --address and --token-file",
+        ) from exc
+    except (OSError, ValueError, KeyError, TypeError) as exc:
+        raise NodeNotRunningError(
+            "cannot find the running node",
+            why=f"{path} contains no address",
+            remedy="wait until the node is READY, or use --address",
+        ) from exc
+    if not _is_node_process(pid, path):
+        raise NodeNotRunningError(
+            "no node is running",
+            why=f"{path} is stale: process {pid} has exited",
+            remedy=f"start a node with `{start_command(data.root)}`; check the log for why it stopped",
+        )
+    return str(address)
+
+
+def _is_node_process(pid: int, path: Path) -> bool:
+    """Return whether process *pid* exists and could have written *path*.
+
+    Pids are reused: another user's process that gets the pid and listens on the node's port must
+    not receive the administrator's token.
+    """
+    writer = _owner_uid(path)
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    except PermissionError:
+        if writer == os.geteuid():
+            return False  # We could signal a process of our own.
+    # None: hidden from this user (hidepid of proc(5)), who cannot read the token either. Root: the
+    # kernel shows protected processes as root's, and root can read the token anyway.
+    return _owner_uid(Path(f"/proc/{pid}")) in (writer, 0, None)
+
+
+def _owner_uid(path: Path) -> int | None:
+    try:
+        return os.stat(path).st_uid
+    except OSError:
+        return None

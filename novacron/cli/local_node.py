@@ -11,7 +11,9 @@ from typing import Any
 
 from novacron import installation, rights
 from novacron.cli.admin.dispatch import needs_service
-from novacron.cli.client import NodeDeniedError, NodeNotRunningError, read_token, running_address
+from novacron.cli.client_errors import NodeDeniedError, NodeNotRunningError
+from novacron.cli.context_file import read_token
+from novacron.cli.endpoint import running_address
 from novacron.config import data_directory_for
 from novacron.config.options import find_data_directory, load_for_command, overrides_from
 from novacron.errors import NovaCronError

@@ -36,6 +36,28 @@ class MemberRecord(SharedRecord):
 MEMBERS: Final = Collection("members", MemberRecord)
 
 
+class CertificateRecord(SharedRecord):
+    """See :class:`novacron.security.pki.ledger.Issued`."""
+
+    serial: str
+    node_id: str
+    key: str
+    names: tuple[str, ...]
+    issued: float
+    not_after: float
+    certificate: str
+    token: str | None
+    revoked: float | None
+    reason: str
+    authority: str
+    node_name: str
+    holder: bool
+    node_revoked: bool
+
+
+CERTIFICATES: Final = Collection("certificates", CertificateRecord, voters_only=True)
+
+
 class ConfirmedRemoval(SharedRecord):
     """A node removal that an operator confirmed on a voter.
 

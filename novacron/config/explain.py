@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import reduce
 from typing import Any
 
 from novacron.config import keys
 from novacron.config.errors import closest_match
 from novacron.config.keys import Key
-from novacron.config.loaded import LoadedConfiguration, as_plain
-from novacron.config.provenance import Path
+from novacron.config.provenance import Path, Source
+from novacron.config.schema import as_plain
 from novacron.errors import ConfigError, NotFoundError
 from novacron.record import Record
 
@@ -67,16 +67,16 @@ def redact_value(key: Key, value: Any) -> Any:
     return as_plain(value)
 
 
-def explain(loaded: LoadedConfiguration, name: str) -> Explanation:
+def explain(name: str, value: Any, source: Source) -> Explanation:
     """Return the value, default, source and meaning of the configuration key *name*."""
     path, key = find_key(name)
     variable = keys.PREFIX + "__".join(part.upper() for part in path)
     short = [short for short, target in keys.SHORT_VARIABLES.items() if target == name]
     return Explanation(
         key=name,
-        value=redact_value(key, loaded.value(name)),
+        value=redact_value(key, value),
         default=redact_value(key, key.default if path == key.path else None),
-        source=str(loaded.source(name)),
+        source=str(source),
         meaning=key.meaning,
         accepted=keys.accepted_at(key, path),
         reloadable=key.reloadable,
@@ -84,9 +84,9 @@ def explain(loaded: LoadedConfiguration, name: str) -> Explanation:
     )
 
 
-def differing_values(loaded: LoadedConfiguration, running: Mapping[str, Any]) -> dict[str, Any]:
-    """Return, by key and redacted, the values of *running* that differ from *loaded*. *running* is
-    a node's :meth:`~LoadedConfiguration.as_dict`."""
+def differing_values(value_of: Callable[[str], Any], running: Mapping[str, Any]) -> dict[str, Any]:
+    """Return, by key and redacted, the values of *running* that differ from ``value_of(key)``.
+    *running* is a node's ``LoadedConfiguration.as_dict()``."""
     found = {}
     for key in keys.all_keys().values():
         try:
@@ -94,7 +94,7 @@ def differing_values(loaded: LoadedConfiguration, running: Mapping[str, Any]) ->
         except KeyError:
             continue  # The node runs a different release.
         # Both refer to the same data directory, however it is spelt.
-        if key.name != "system.data_dir" and value != as_plain(loaded.value(key.name)):
+        if key.name != "system.data_dir" and value != as_plain(value_of(key.name)):
             found[key.name] = redact_value(key, value)
     return found
 

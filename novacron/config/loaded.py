@@ -8,27 +8,14 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from pydantic import BaseModel
-
 from novacron.config.provenance import DEFAULT, Entry, Override, Source
 from novacron.config.provenance import Path as KeyPath
-from novacron.config.schema import Settings
+from novacron.config.schema import Settings, as_plain
 from novacron.record import Record
 
 if TYPE_CHECKING:
     from novacron.config.errors import Problem
     from novacron.config.explain import Explanation
-
-
-def as_plain(value: Any) -> Any:
-    """Convert settings to JSON-compatible values, without building a Pydantic serialiser."""
-    if isinstance(value, BaseModel):
-        return {name: as_plain(item) for name, item in value.__dict__.items()}
-    if isinstance(value, Mapping):
-        return {name: as_plain(item) for name, item in value.items()}
-    if isinstance(value, tuple | list):
-        return [as_plain(item) for item in value]
-    return value
 
 
 def digest_of(settings: Settings) -> str:
@@ -95,7 +82,7 @@ class LoadedConfiguration(Record):
         """Return the value, default, source and meaning of *key*. Raises UnknownKeyError."""
         from novacron.config.explain import explain
 
-        return explain(self, key)
+        return explain(key, self.value(key), self.source(key))
 
     def as_dict(self) -> dict[str, Any]:
         """Return all values as JSON-compatible data that :func:`novacron.config.restore` reads."""

@@ -9,9 +9,9 @@ from typing import Any
 
 from novacron import rights
 from novacron.config import cluster_settings
-from novacron.config.loaded import Inputs, LoadedConfiguration, as_plain, digest_of
+from novacron.config.loaded import Inputs, LoadedConfiguration, digest_of
 from novacron.config.provenance import Override
-from novacron.config.schema import Settings
+from novacron.config.schema import Settings, as_plain
 from novacron.data_directory import DataDirectory
 
 

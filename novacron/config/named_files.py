@@ -3,8 +3,6 @@
 A test ensures that every key that takes a path or reference is listed. Not imported at boot.
 """
 
-from __future__ import annotations
-
 import enum
 
 

@@ -12,10 +12,9 @@ from typing import Any
 
 from novacron.config import keys
 from novacron.config.keys import Key
-from novacron.config.loaded import as_plain
 from novacron.config.named_files import ON_CHANGE
 from novacron.config.profiles import PROFILES
-from novacron.config.schema import Settings
+from novacron.config.schema import Settings, as_plain
 
 _WORDS_OF_YAML_1_1 = frozenset({"y", "n", "yes", "no", "on", "off", "true", "false", "null"})
 

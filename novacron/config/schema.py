@@ -8,9 +8,10 @@ than strings, validators are built on first use (``defer_build``), and defaults 
 without validation (a test validates them).
 """
 
-from typing import Annotated, Literal
+from collections.abc import Mapping
+from typing import Annotated, Any, Literal
 
-from pydantic import Field
+from pydantic import BaseModel, Field
 
 from novacron.config.cache import CacheSettings as CacheSettings
 from novacron.config.cache import RedisSettings as RedisSettings
@@ -381,3 +382,14 @@ class Settings(Section):
     orchestration: OrchestrationSettings = OrchestrationSettings.model_construct()
     api: ApiSettings = ApiSettings.model_construct()
     monitoring: MonitoringSettings = MonitoringSettings.model_construct()
+
+
+def as_plain(value: Any) -> Any:
+    """Convert settings to JSON-compatible values, without building a Pydantic serialiser."""
+    if isinstance(value, BaseModel):
+        return {name: as_plain(item) for name, item in value.__dict__.items()}
+    if isinstance(value, Mapping):
+        return {name: as_plain(item) for name, item in value.items()}
+    if isinstance(value, tuple | list):
+        return [as_plain(item) for item in value]
+    return value

@@ -5,8 +5,6 @@ at boot. ``copies`` implements ``novacron database`` status, backup and restore.
 tasks are in a separate file, ``host_records``.
 """
 
-from __future__ import annotations
-
 from novacron.database.component import Database
 from novacron.database.store import Reader, Store
 

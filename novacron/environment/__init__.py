@@ -1,7 +1,5 @@
 """A node's host: detected facts, node identity, resource checks and listening ports."""
 
-from __future__ import annotations
-
 from novacron.environment.detection import Environment
 from novacron.environment.identity import Identity
 from novacron.environment.resources import Resources

@@ -3,12 +3,7 @@
 Importing this costs nothing third-party; serving imports h11.
 """
 
-from __future__ import annotations
+from novacron.http.asgi import Limits
+from novacron.http.server import HttpServer, preload_imports
 
-from novacron.http.server import HttpServer, Limits, preload_imports
-
-__all__ = [
-    "HttpServer",
-    "Limits",
-    "preload_imports",
-]
+__all__ = ["HttpServer", "Limits", "preload_imports"]

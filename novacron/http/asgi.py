@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import json
+import logging
 import secrets
+import weakref
 from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping
-from typing import Any
+from typing import Any, Protocol
+
+import trio
 
 from novacron.address import host_of, join_address
+from novacron.record import Record
 
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
@@ -15,6 +20,52 @@ Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
 AsgiApp = Callable[[Scope, Receive, Send], Awaitable[None]]
 Headers = Iterable[tuple[bytes, bytes]]
+
+
+class Limits(Record):
+    """The limits of one listener. Timeouts in seconds."""
+
+    max_connections: int = 1000
+    """Further connections wait in the kernel's backlog."""
+    head_timeout: float = 10.0
+    """For a complete request head, from the connection's start or the previous response."""
+    handshake_timeout: float = 10.0
+    write_timeout: float = 30.0
+    """For the client to accept one write."""
+    max_head_bytes: int = 16 * 1024
+    """Request line and headers: twice the default of nginx and Apache."""
+    max_streams: int = 0
+    """Concurrent requests per HTTP/2 connection; 0 disables HTTP/2."""
+
+
+class StopSignal:
+    """Ends long requests when the server stops. Each request finds it as ``scope["state"]["stopping"]``."""
+
+    def __init__(self) -> None:
+        self.begun = False
+        self._scopes: weakref.WeakSet[trio.CancelScope] = weakref.WeakSet()
+
+    def begin(self) -> None:
+        self.begun = True
+        for scope in self._scopes:
+            scope.cancel()
+
+    def cancel_scope(self) -> trio.CancelScope:
+        """Return a cancel scope that is cancelled when, or if already, the server is stopping."""
+        scope = trio.CancelScope()
+        self._scopes.add(scope)
+        if self.begun:
+            scope.cancel()
+        return scope
+
+
+class Server(Protocol):
+    """What a connection needs of its server."""
+
+    limits: Limits
+    stopping: StopSignal
+    log: logging.Logger
+
 
 SECURITY_HEADERS: tuple[tuple[bytes, bytes], ...] = (
     (b"cache-control", b"no-store"),
@@ -85,11 +136,7 @@ def cross_site_origin(scope: Scope, login_origin: str = "", *, is_download: bool
 
 
 async def respond(
-    send: Send,
-    status: int,
-    body: bytes,
-    content_type: bytes,
-    headers: Headers = (),
+    send: Send, status: int, body: bytes, content_type: bytes, headers: Headers = ()
 ) -> None:
     """Send a complete response with the security headers."""
     await send(

@@ -19,14 +19,12 @@ from urllib.parse import unquote
 import h11
 import trio
 
-from novacron.http.asgi import Message, problem_document
+from novacron.http.asgi import AsgiApp, Message, Server, problem_document
 
 if TYPE_CHECKING:
     import ssl
 
-    from novacron.http.asgi import AsgiApp
     from novacron.http.http2 import Http2Connection
-    from novacron.http.server import HttpServer
 
 READ_BYTES = 64 * 1024
 CLOSE_TIMEOUT_SECONDS = 1.0
@@ -42,11 +40,7 @@ class Connection:
     """
 
     def __init__(
-        self,
-        app: AsgiApp,
-        server: HttpServer,
-        socket: trio.SocketStream,
-        tls: ssl.SSLContext | None,
+        self, app: AsgiApp, server: Server, socket: trio.SocketStream, tls: ssl.SSLContext | None
     ) -> None:
         self._app = app
         self._server = server
@@ -73,10 +67,7 @@ class Connection:
         """Whether the TLS handshake is done; before that, a stop has no request to wait for."""
 
     async def run(self) -> None:
-        state: dict[str, Any] = {
-            "stopping": self._server.stopping,
-            "hand_over": self.hand_over,
-        }
+        state: dict[str, Any] = {"stopping": self._server.stopping, "hand_over": self.hand_over}
         try:
             raw = self._socket.socket
             ends = {"client": raw.getpeername()[:2], "server": raw.getsockname()[:2]}

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import unquote
 
 import trio
@@ -20,12 +20,9 @@ from h2.exceptions import ProtocolError
 from h2.settings import SettingCodes, Settings
 from hyperframe.frame import GoAwayFrame
 
+from novacron.http.asgi import AsgiApp, Headers, Message, Scope, Server
 from novacron.http.websocket import SlowReaderError
 from novacron.rates import Buckets
-
-if TYPE_CHECKING:
-    from novacron.http.asgi import AsgiApp, Headers, Message, Scope
-    from novacron.http.server import HttpServer
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 MAX_FRAME_BYTES = 16 * 1024
@@ -146,9 +143,7 @@ class _Stream:
 class Http2Connection:
     """One HTTP/2 connection. *scope* holds what the scopes of all its requests have in common."""
 
-    def __init__(
-        self, app: AsgiApp, server: HttpServer, stream: trio.abc.Stream, scope: Scope
-    ) -> None:
+    def __init__(self, app: AsgiApp, server: Server, stream: trio.abc.Stream, scope: Scope) -> None:
         self._app = app
         self._server = server
         self._stream = stream

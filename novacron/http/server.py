@@ -5,17 +5,15 @@ from __future__ import annotations
 import errno
 import logging
 import ssl
-import weakref
 from typing import TYPE_CHECKING
 
 import trio
 
 from novacron import observe
 from novacron.environment.ports import ListeningSockets
-from novacron.record import Record
+from novacron.http.asgi import AsgiApp, Limits, Message, Receive, Scope, Send, StopSignal
 
 if TYPE_CHECKING:
-    from novacron.http.asgi import AsgiApp, Message, Receive, Scope, Send
     from novacron.http.connection import Connection
 
 log = logging.getLogger("novacron.http")
@@ -53,52 +51,11 @@ _METHODS = _SAFE_METHODS | {"POST", "PUT", "PATCH", "DELETE"}
 _EXHAUSTED = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
 
 
-class Limits(Record):
-    """The limits of one listener. Timeouts in seconds."""
-
-    max_connections: int = 1000
-    """Further connections wait in the kernel's backlog."""
-    head_timeout: float = 10.0
-    """For a complete request head, from the connection's start or the previous response."""
-    handshake_timeout: float = 10.0
-    write_timeout: float = 30.0
-    """For the client to accept one write."""
-    max_head_bytes: int = 16 * 1024
-    """Request line and headers: twice the default of nginx and Apache."""
-    max_streams: int = 0
-    """Concurrent requests per HTTP/2 connection; 0 disables HTTP/2."""
-
-
-class StopSignal:
-    """Ends long requests when the server stops. Each request finds it as ``scope["state"]["stopping"]``."""
-
-    def __init__(self) -> None:
-        self.begun = False
-        self._scopes: weakref.WeakSet[trio.CancelScope] = weakref.WeakSet()
-
-    def begin(self) -> None:
-        self.begun = True
-        for scope in self._scopes:
-            scope.cancel()
-
-    def cancel_scope(self) -> trio.CancelScope:
-        """Return a cancel scope that is cancelled when, or if already, the server is stopping."""
-        scope = trio.CancelScope()
-        self._scopes.add(scope)
-        if self.begun:
-            scope.cancel()
-        return scope
-
-
 class HttpServer:
     """An HTTP server for one listener. ``app`` may be replaced; each new request uses the latest."""
 
     def __init__(
-        self,
-        name: str,
-        app: AsgiApp,
-        limits: Limits,
-        tls: ssl.SSLContext | None = None,
+        self, name: str, app: AsgiApp, limits: Limits, tls: ssl.SSLContext | None = None
     ) -> None:
         self.name = name
         self.app = app

@@ -1,7 +1,5 @@
 """Errors of the ML engine."""
 
-from __future__ import annotations
-
 from novacron.errors import ConflictError, NotFoundError, NovaCronError, UnavailableError
 
 

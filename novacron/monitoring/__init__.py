@@ -1,7 +1,5 @@
 """Exports metrics for Prometheus and traces for OpenTelemetry, and evaluates and sends alerts."""
 
-from __future__ import annotations
-
 from novacron.monitoring.component import Monitoring
 
 __all__ = ["Monitoring"]

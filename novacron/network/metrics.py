@@ -1,7 +1,5 @@
 """Peer network metrics. No label names a peer, except the few configured seeds."""
 
-from __future__ import annotations
-
 from novacron.observe import Counter, Gauge, Histogram
 
 SESSIONS = Gauge("novacron_network_sessions", "Open peer sessions.", ("role",))

@@ -21,7 +21,7 @@ from novacron import spans
 from novacron.component import JsonObject
 from novacron.config.schema import OrchestrationSettings
 from novacron.database.host_records import Change, HostRecords, Put, Remove
-from novacron.errors import DatabaseError, NovaCronError
+from novacron.errors import DatabaseError, NovaCronError, VmConflictError
 from novacron.tasks.entry import Entry
 from novacron.tasks.events import Events
 from novacron.tasks.progress import Progress, Speed
@@ -29,7 +29,6 @@ from novacron.tasks.record import Task, TaskArguments, Undo, UndoStep
 from novacron.tasks.references import find, matching_ids
 from novacron.tasks.rollback import Rollbacks, Trashed, blocked_error, with_trashed
 from novacron.tasks.stored_records import UnreadableRecord, load_records
-from novacron.vm.errors import VmConflictError
 
 __all__ = ["ENDED", "Task", "TaskContext", "Tasks"]
 

@@ -8,9 +8,9 @@ from typing import Any, ClassVar
 from pydantic import Field
 
 from novacron.component import JsonObject
+from novacron.errors import VmConflictError, VmError
+from novacron.stored import Stored, new_id
 from novacron.tasks.progress import Progress
-from novacron.vm.errors import VmConflictError, VmError
-from novacron.vm.spec import Stored, new_id
 
 
 class TaskArguments(Stored):

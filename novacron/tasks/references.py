@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import difflib
-from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from typing import TypeVar
 
-from novacron.vm.errors import VmInvalidError, VmNotFoundError
+from novacron.errors import VmInvalidError, VmNotFoundError
 
 T = TypeVar("T")
 
@@ -61,18 +60,3 @@ def matching_ids(reference: str, ids: Collection[str]) -> list[str]:
     if not MIN_ID_PREFIX_LENGTH <= len(lowered) < ID_LENGTH:
         return []
     return [id for id in ids if id.startswith(lowered)]
-
-
-def ambiguous_name(reference: str, vms: Sequence[tuple[str, str, str]]) -> VmInvalidError:
-    """Build the error for a name that matches several *vms*, each given as (id, name, node)."""
-    places = {id: f"{name}@{node}" for id, name, node in vms}
-    counts = Counter(place.lower() for place in places.values())
-    choices = sorted(
-        place if counts[place.lower()] == 1 else f"{place} ({id[:8]})"
-        for id, place in places.items()
-    )
-    return VmInvalidError(
-        f"the VM name {reference} is ambiguous",
-        why=f"it matches {', '.join(choices)}",
-        remedy="specify the VM as NAME@NODE, or by its id",
-    )

@@ -7,10 +7,9 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from novacron.component import JsonObject
-from novacron.errors import NovaCronError
+from novacron.errors import NovaCronError, VmConflictError
 from novacron.tasks.entry import Entry
 from novacron.tasks.record import Task
-from novacron.vm.errors import VmConflictError
 
 log = logging.getLogger("novacron.tasks")
 

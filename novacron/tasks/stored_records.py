@@ -9,7 +9,7 @@ from pydantic import ValidationError
 
 from novacron.database.host_records import HostRecords
 from novacron.record import Record
-from novacron.vm.spec import Stored
+from novacron.stored import Stored
 
 Model = TypeVar("Model", bound=Stored)
 

@@ -1,39 +1,10 @@
 """Errors of virtual machines, sorted by how the caller can react."""
 
-from __future__ import annotations
-
-from novacron.errors import (
-    ConflictError,
-    InvalidError,
-    NotFoundError,
-    NovaCronError,
-    TransientError,
-    UnavailableError,
-)
-
-
-class VmError(NovaCronError):
-    """The base of errors about VMs, images and disks."""
-
-    code = "vm"
-
-
-class VmNotFoundError(VmError, NotFoundError):
-    """The VM, image, disk, snapshot or pool does not exist."""
-
-    code = "vm.not_found"
-
-
-class VmConflictError(VmError, ConflictError):
-    """The VM's state forbids the operation, or the name, port or image is in use."""
-
-    code = "vm.conflict"
-
-
-class VmInvalidError(VmError, InvalidError):
-    """A name, size, image or option that cannot work."""
-
-    code = "vm.invalid"
+from novacron.errors import ConflictError, TransientError, UnavailableError
+from novacron.errors import VmConflictError as VmConflictError
+from novacron.errors import VmError as VmError
+from novacron.errors import VmInvalidError as VmInvalidError
+from novacron.errors import VmNotFoundError as VmNotFoundError
 
 
 class VmCapacityError(VmError, ConflictError):

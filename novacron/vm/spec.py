@@ -5,29 +5,19 @@ earlier one stored, and states its version (:mod:`novacron.vm.versions`), so tha
 """
 
 import time
-import uuid
 from typing import Annotated, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, field_serializer, field_validator
+from pydantic import Field, field_serializer, field_validator
 
+from novacron.stored import Stored, new_id
 from novacron.vm.settings import NAME_PATTERN as NAME_PATTERN
 from novacron.vm.settings import HardwareSettings, PolicySettings
 from novacron.vm.versions import FIRST_SPEC_VERSION, SPEC_VERSION, Since, required_version
 
 
-def new_id() -> str:
-    return str(uuid.uuid4())
-
-
 def next_generation(current: int) -> int:
     """Return a VM's next generation, at least the time in ms because older nodes drop it."""
     return max(current + 1, int(time.time() * 1000))
-
-
-class Stored(BaseModel):
-    """An immutable record stored as JSON. Use ``model_copy(update=…)`` to change it."""
-
-    model_config = ConfigDict(extra="ignore", frozen=True, defer_build=True)
 
 
 class Disk(Stored):
@@ -116,7 +106,7 @@ class Snapshot(Stored):
     paused_seconds: float = 0.0
     hardware: Hardware | None = None
     """The VM's hardware at the time; None means the current hardware."""
-    state_files: Annotated[dict[str, str], Since(FIRST_SPEC_VERSION)] = {}
+    state_files: Annotated[dict[str, str], Since(FIRST_SPEC_VERSION)] = {}  # noqa: RUF012
     """The name of each state file, such as the UEFI variables, to its copy in the VM's pool."""
     temporary: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
     """Whether it exists only for an export, which deletes it. Overlays are not merged meanwhile."""
@@ -174,7 +164,7 @@ class VmSpec(Hardware, PolicySettings):
         None
     )
     """The cloud-init instance id; a change provisions the guest again. None means the VM's id."""
-    related_ids: Annotated[dict[str, str], Since(FIRST_SPEC_VERSION)] = {}
+    related_ids: Annotated[dict[str, str], Since(FIRST_SPEC_VERSION)] = {}  # noqa: RUF012
     """The ids of the VMs that ``after``, ``near`` and ``away_from`` name, by name."""
 
     @field_validator("spec_version")

@@ -10,7 +10,7 @@ from typing import Any
 import httpx
 
 from novacron.api.operations.operation import match_path, split_node_prefix
-from novacron.api.rest.router import PREFIX
+from novacron.api.rest.call import PREFIX
 
 _TYPES: dict[str, tuple[type, ...]] = {
     "null": (type(None),),

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from novacron.api.component import Services
+from novacron.api.operations.operation import Services
+from novacron.api.rest.call import PREFIX
 from novacron.api.rest.openapi import build_document
-from novacron.api.rest.router import PREFIX, Router
+from novacron.api.rest.router import Router
 from novacron.security import Rule
 from novacron.security.access.policy import RULES
 

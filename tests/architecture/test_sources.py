@@ -206,27 +206,49 @@ def test_only_the_native_package_imports_the_compiled_module() -> None:
     assert not importers
 
 
+MIRRORS_NO_PACKAGE = {
+    "architecture",
+    "contracts",
+    "integration",
+    "compat",
+    "chaos",
+    "trials",
+    "model",
+    "lab",
+    "packaging",
+    "bench",
+    "guest",
+    "host",
+    "native",
+    "configs",
+    "vectors",
+}
+TESTED_ELSEWHERE = {
+    "cli/storage": "cli/vm",
+    "cluster/tokens": "api/test_cluster_tokens.py",
+    "database/migrations/versions": "database/test_migrations.py",
+    "monitoring/alerts": "monitoring/test_rules.py",
+    "orchestration/metrics": "orchestration/hosts/test_history.py",
+}
+
+
+def _folders(top: str) -> set[Path]:
+    """The folders below *top* that hold Python, at any depth, relative to it."""
+    found = {folder for path in python_files(top) for folder in path.relative_to(top).parents}
+    return found - {Path()}
+
+
 def test_every_test_directory_mirrors_something() -> None:
-    packages = {path.parts[1] for path in files() if path.parts[0] == "novacron"}
-    packages |= {Path(name).stem for name in packages}
-    others = {
-        "architecture",
-        "contracts",
-        "integration",
-        "compat",
-        "chaos",
-        "trials",
-        "model",
-        "lab",
-        "packaging",
-        "bench",
-        "guest",
-        "host",
-        "native",
-        "configs",
-        "vectors",
+    modules = {path.relative_to("novacron").with_suffix("") for path in python_files("novacron")}
+    mirrors = {folder for folder in _folders("tests") if folder.parts[0] not in MIRRORS_NO_PACKAGE}
+    assert not mirrors - _folders("novacron") - modules
+
+
+def test_every_package_has_a_test_directory_or_file_of_its_name() -> None:
+    without = {
+        str(package)
+        for package in _folders("novacron") - _folders("tests")
+        if Path("tests", package.with_name(f"test_{package.name}.py")) not in files()
     }
-    folders = {
-        path.parts[1] for path in files() if path.parts[0] == "tests" and len(path.parts) > 2
-    }
-    assert folders <= packages | others
+    assert without == set(TESTED_ELSEWHERE)
+    assert not [path for path in TESTED_ELSEWHERE.values() if not (ROOT / "tests" / path).exists()]

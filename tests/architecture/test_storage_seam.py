@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import ast
+from importlib.util import find_spec
 
+from novacron.vm.storage import drivers
+from novacron.vm.storage.driver import PoolDriver
+from novacron.vm.storage.pools import Pool, Pools
 from tests.architecture.tree import ROOT, python_files
 
 STORAGE_INTERNALS = ("novacron.vm.storage.directory", "novacron.vm.storage.qemu_img")
-DISK_PATHS = {"host_files", "machine_directory", "new_place", "place", "path", "machines", "images"}
+DISK_PATHS = {"host_files", "new_temp_path", "path_of", "path", "vms", "images", "incoming"}
 HOLDERS = ("pool", "home", "hypervisor", "driver")
 REPORT_DIRECTORIES = {"doctor/pools.py", "pools/service.py"}
 """They tell operators of a pool's own directory."""
@@ -29,12 +33,18 @@ def disk_paths(source: str) -> list[int]:
 
 def test_the_search_finds_each_way_to_a_path() -> None:
     ways = [
-        "self._pools.get(vm.pool).place(file)",
-        "self._hypervisor.path(disk)",
-        "pool.machines / id",
+        "self._pools.get(vm.pool).path_of(file)",
+        "self._driver.host_files(disk)",
+        "pool.vms / id",
         "from novacron.vm.storage import qemu_img",
     ]
-    assert sorted(disk_paths("\n".join([*ways, "self._inventory.machines"]))) == [1, 2, 3, 4]
+    assert sorted(disk_paths("\n".join([*ways, "self._inventory.vms"]))) == [1, 2, 3, 4]
+
+
+def test_the_search_uses_names_that_exist() -> None:
+    assert not DISK_PATHS - {*dir(Pool), *Pool.__annotations__, *dir(PoolDriver)}
+    assert all(map(find_spec, STORAGE_INTERNALS))
+    assert {"get", "driver_for"} <= {*dir(Pools), *dir(drivers)}
 
 
 def test_orchestration_handles_no_disk_path() -> None:

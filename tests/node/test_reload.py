@@ -22,9 +22,9 @@ from novacron.boot.node_view import EngineView
 from novacron.component import HealthDepth, NodeView, ReloadableComponent
 from novacron.config import LoadedConfiguration, load
 from novacron.config.keys import Key, Shape, all_keys
-from novacron.config.loaded import as_plain, digest_of
+from novacron.config.loaded import digest_of
 from novacron.config.named_files import ON_CHANGE, OnChange
-from novacron.config.schema import Settings
+from novacron.config.schema import Settings, as_plain
 from novacron.data_directory import DataDirectory
 from novacron.dwcp.amst.service import Amst
 from novacron.dwcp.hde.dictionary import HEADER, retrained_id, serialize_dictionary, shipped_paths

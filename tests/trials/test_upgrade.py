@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from novacron.cluster.collections.collection import Collection, T
-from novacron.cluster.members import MEMBERS
-from novacron.cluster.trust.authority_records import CERTIFICATES, JOIN_TOKENS, REVOCATIONS
+from novacron.cluster.members import CERTIFICATES, MEMBERS
+from novacron.cluster.trust.authority_records import JOIN_TOKENS, REVOCATIONS
 from novacron.data_directory import DataDirectory
 from novacron.orchestration.catalog.records import VMS
 from novacron.orchestration.hosts.names import VM_NAMES

@@ -14,11 +14,12 @@ import pytest
 import trio
 
 from novacron.data_directory import DataDirectory
+from novacron.stored import new_id
 from novacron.units import MIB
 from novacron.vm.archive import Unpacked, export, remove_unpacked, unpack
 from novacron.vm.cloud_init.seed import seed_image
 from novacron.vm.errors import VmInvalidError
-from novacron.vm.spec import Disk, Image, Nic, Snapshot, Vm, new_id
+from novacron.vm.spec import Disk, Image, Nic, Snapshot, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images.incoming import receive

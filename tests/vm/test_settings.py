@@ -9,8 +9,9 @@ from typing import Annotated, get_args
 import pytest
 from pydantic import BaseModel
 
+from novacron.stored import Stored
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.spec import Disk, Hardware, Snapshot, Stored, Vm
+from novacron.vm.spec import Disk, Hardware, Snapshot, Vm
 from novacron.vm.versions import SPEC_VERSION, Since, check_receiver, required_version
 
 ROOT = Path(__file__).parents[2]

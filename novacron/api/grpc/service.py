@@ -15,11 +15,12 @@ from novacron.api.grpc.methods import SERVICE, Method, list_methods
 from novacron.api.grpc.standard import MAX_REQUEST_BYTES, SERVICES, Health, handle_reflection
 from novacron.api.operations import Operation
 from novacron.api.operations.operation import split_vm_node
-from novacron.api.rest.call import Call, Disconnected
+from novacron.api.rest.call import PREFIX, Call, Disconnected
 from novacron.api.rest.problems import status_of
-from novacron.api.rest.router import PREFIX, check_forwardable
+from novacron.api.rest.router import check_forwardable
 from novacron.api.rest.validation import parse_fields
-from novacron.api.websocket.streams import END, STOPPED, watch_token
+from novacron.api.websocket.streams import STOPPED, watch_token
+from novacron.api.websocket.upload import END
 from novacron.errors import NovaCronError
 from novacron.http.asgi import AsgiApp, Message, Receive, Scope, Send, find_header
 from novacron.http.websocket import MAX_MESSAGE_BYTES, StoppingError, unwrap_group

@@ -13,7 +13,7 @@ from novacron.api.grpc.messages import FILES, POOL
 from novacron.api.grpc.methods import SERVICE
 from novacron.api.rest.call import Disconnected
 from novacron.errors import NovaCronError
-from novacron.http.server import StopSignal
+from novacron.http.asgi import StopSignal
 
 SERVICES = [f"{file.package}.{one.name}" for file in FILES.values() for one in file.service]
 MAX_REQUEST_BYTES = 1024

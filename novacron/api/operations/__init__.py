@@ -15,15 +15,13 @@ Every boot imports this package, so it imports no Pydantic records.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from novacron.api.operations.alerts import Alerts
 from novacron.api.operations.cluster import Cluster
 from novacron.api.operations.cluster_activity import ClusterActivity
 from novacron.api.operations.images import Images
 from novacron.api.operations.models import Models
 from novacron.api.operations.node import Node
-from novacron.api.operations.operation import Operation
+from novacron.api.operations.operation import Operation, Services
 from novacron.api.operations.placement import Placement
 from novacron.api.operations.replicas import Replicas
 from novacron.api.operations.shared_state import SharedState
@@ -34,9 +32,6 @@ from novacron.api.operations.transfers import Transfers
 from novacron.api.operations.trash import Trash
 from novacron.api.operations.trust import Trust
 from novacron.api.operations.vms import Vms
-
-if TYPE_CHECKING:
-    from novacron.api.component import Services
 
 __all__ = ["Operation", "build_table"]
 

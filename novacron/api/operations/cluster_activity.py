@@ -10,8 +10,8 @@ from novacron.api.operations.trust import Trust
 from novacron.component import JsonObject
 
 if TYPE_CHECKING:
-    from novacron.api.cluster_reader import ClusterReader
     from novacron.api.operations.caller import Caller
+    from novacron.api.operations.cluster_reader import ClusterReader
     from novacron.api.operations.requests import ReadCluster, ReadClusterAudit
     from novacron.orchestration.requests import ReadClusterEvents, ReadEvents
 
@@ -60,6 +60,6 @@ class ClusterActivity(Group):
 
     async def _open_reader(self, caller: Caller, only: str | None) -> ClusterReader:
         # Imported lazily to keep boot fast.
-        from novacron.api.cluster_reader import ClusterReader
+        from novacron.api.operations.cluster_reader import ClusterReader
 
         return await ClusterReader.open(self._services, caller, only)

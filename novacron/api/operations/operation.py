@@ -7,15 +7,26 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from novacron.api.errors import InvalidRequestError, NotHereError
-from novacron.component import JsonObject
+from novacron.component import Component, JsonObject, NodeView
 from novacron.record import Record
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
-    from novacron.api.component import Services
     from novacron.api.operations.caller import Caller
+    from novacron.cache import Cache
+    from novacron.cluster.state.component import State
+    from novacron.cluster.tokens.component import ClusterTokens
+    from novacron.cluster.trust.component import Trust
+    from novacron.config.component import Configuration
+    from novacron.data_directory import DataDirectory
+    from novacron.database import Database
+    from novacron.dwcp import Dwcp
+    from novacron.environment import Environment, Identity
+    from novacron.monitoring import Monitoring
+    from novacron.network import Network
     from novacron.orchestration.component import Orchestration
+    from novacron.security import Security
     from novacron.tasks.queue import Task
 
 Handler = Callable[["Caller", Any], Awaitable[JsonObject]]
@@ -118,6 +129,28 @@ def operation(
         return handler
 
     return declare
+
+
+class Services(Record):
+    """The node's components, as used by the operation handlers."""
+
+    node: NodeView
+    identity: Identity
+    security: Security
+    database: Database
+    cache: Cache | None
+    network: Network | None
+    trust: Trust | None
+    dwcp: Dwcp | None
+    environment: Environment
+    configuration: Configuration
+    directory: DataDirectory
+    api: Component
+    cluster_tokens: ClusterTokens | None = None
+    """None if the nodes share no database."""
+    orchestration: Orchestration | None = None
+    state: State | None = None
+    monitoring: Monitoring | None = None
 
 
 class Group:

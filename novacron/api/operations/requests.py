@@ -191,9 +191,7 @@ class TransferRequest(Request):
         description="send: from this node. receive: to it."
     )
     node: str = Field(
-        min_length=1,
-        max_length=255,
-        description="The peer: its id, an id prefix, or host[:port].",
+        min_length=1, max_length=255, description="The peer: its id, an id prefix, or host[:port]."
     )
     paths: list[Annotated[str, Field(min_length=1)]] = Field(
         min_length=1,

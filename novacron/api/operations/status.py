@@ -255,11 +255,7 @@ def component_view(status: ComponentStatus, component: Component | None = None) 
 
 
 def health_view(health: Health) -> JsonObject:
-    return {
-        "state": health.state.value,
-        "message": health.message,
-        "details": dict(health.details),
-    }
+    return {"state": health.state.value, "message": health.message, "details": dict(health.details)}
 
 
 def overall_health(states: list[HealthState]) -> HealthState:

@@ -36,7 +36,7 @@ class Tasks(Group):
         block until an event occurs. `lost` means that some were discarded. With `kind=task` and a
         task id as `name`, follow that task on whichever node it runs."""
         # Imported lazily to keep boot fast.
-        from novacron.api.task_events import TaskEvents
+        from novacron.api.operations.task_events import TaskEvents
 
         if task := await TaskEvents.find(self._orchestration, caller, request):
             return await task.read(request.after, request.wait)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from novacron.address import (
     host_of,
     is_address,
@@ -12,11 +10,9 @@ from novacron.address import (
     join_address,
     split_address,
 )
+from novacron.api.operations.operation import Services
 from novacron.cluster.errors import HostSettingsError
 from novacron.record import Record
-
-if TYPE_CHECKING:
-    from novacron.api.component import Services
 
 
 class NodeAddresses(Record):

@@ -12,6 +12,11 @@ from novacron.api.operations.operation import Operation
 from novacron.http.asgi import SECURITY_HEADERS, Message, Receive, Scope, Send, find_header
 from novacron.security import Principal
 
+PREFIX = "/api/v1"
+SESSION_PATH = PREFIX + "/session"
+"""Where browsers log in and out."""
+
+
 LINGER_SECONDS = 1.0
 """How long to read and discard a rejected body before closing the connection. An immediate close
 sends a reset, which can overtake the error response (RFC 9112 9.6)."""

@@ -4,19 +4,16 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Container, Iterable
-from typing import TYPE_CHECKING, Any, cast
+from collections.abc import Iterable
+from typing import Any, cast
 
-from pydantic import BaseModel
 from pydantic.json_schema import models_json_schema
 
 from novacron import __version__
-from novacron.api.operations.operation import Operation
-from novacron.api.rest.router import PREFIX
+from novacron.api.operations.operation import Operation, Services
+from novacron.api.rest.call import PREFIX
+from novacron.api.websocket.streams import StreamOperation, Streams
 from novacron.security.access.policy import RULES
-
-if TYPE_CHECKING:
-    from novacron.api.component import Services
 
 REFERENCE = "#/components/schemas/{model}"
 
@@ -58,9 +55,6 @@ PROBLEM = {
 
 def build_document(operations: Iterable[Operation]) -> dict[str, Any]:
     """Build the OpenAPI document for *operations*, with request and response schemas."""
-    # Imported here to avoid an import cycle.
-    from novacron.api.websocket.streams import Streams
-
     schemas: dict[str, Any] = {"Problem": PROBLEM}
     paths: dict[str, Any] = {}
     for operation in operations:
@@ -80,19 +74,25 @@ def build_document(operations: Iterable[Operation]) -> dict[str, Any]:
         "x-novacron": {
             "roles": ["viewer", "operator", "admin", "node"],
             "streams": [
-                row.describe(PREFIX) for row in Streams(cast("Services", None)).list_operations()
+                describe_stream(row) for row in Streams(cast(Services, None)).list_operations()
             ],
         },
     }
 
 
-def record_parameters(record: type[BaseModel], in_path: Container[str]) -> list[dict[str, Any]]:
-    """Return the fields of *record* as OpenAPI path or query parameters."""
-    schema = record.model_json_schema(ref_template=REFERENCE)
-    return [
-        _describe_parameter(name, of, schema, name in in_path)
-        for name, of in schema.get("properties", {}).items()
-    ]
+def describe_stream(row: StreamOperation) -> dict[str, Any]:
+    """Describe a stream for the document's ``x-novacron`` extension."""
+    schema = row.request_record().model_json_schema(ref_template=REFERENCE)
+    return {
+        "name": row.name,
+        "path": PREFIX + row.path,
+        "action": row.action,
+        "description": inspect.getdoc(row.handler),
+        "parameters": [
+            _describe_parameter(name, of, schema, f"{{{name}}}" in row.path)
+            for name, of in schema.get("properties", {}).items()
+        ],
+    }
 
 
 def _describe_operation(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl
 
@@ -13,24 +14,21 @@ from novacron.api.operations import Operation, build_table
 from novacron.api.operations.caller import Caller
 from novacron.api.operations.operation import (
     Handler,
+    Services,
     match_path,
     split_vm_node,
     wait_for_orchestration,
 )
+from novacron.api.rest.call import PREFIX
 from novacron.api.rest.problems import problem_of, status_of
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.http.asgi import Receive, Scope, Send, respond
-from novacron.http.server import StopSignal
+from novacron.http.asgi import Receive, Scope, Send, StopSignal, respond
 from novacron.security.access.policy import RULES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from novacron.api.component import Services
     from novacron.api.operations import requests
 
-PREFIX = "/api/v1"
 REMOTE_READ_TIMEOUT_SECONDS = 4.0
 """How long to wait for a VM's node before falling back to the VM's record in the cluster state."""
 _JSON = json.JSONEncoder(allow_nan=False, separators=(",", ":"))

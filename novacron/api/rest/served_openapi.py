@@ -8,19 +8,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
-from novacron.api.gate import SESSION_PATH
 from novacron.api.operations import responses
-from novacron.api.operations.operation import Operation
-from novacron.api.rest.openapi import build_document, json_content
-from novacron.api.rest.router import PREFIX
+from novacron.api.operations.operation import Operation, Services
+from novacron.api.rest.call import PREFIX, SESSION_PATH
+from novacron.api.rest.openapi import build_document, describe_stream, json_content
 from novacron.api.websocket.streams import StreamOperation, Streams
 from novacron.security.access.policy import RULES
 from novacron.vm.settings import REFERENCE_LIMITS
-
-if TYPE_CHECKING:
-    from novacron.api.component import Services
 
 Object = dict[str, Any]
 
@@ -69,7 +65,7 @@ def served_document(operations: Sequence[Operation], path_prefix: str) -> Object
         strict = operation.request_record().model_config.get("strict")
         if "requestBody" in call and operation.forgiving and not strict:
             _allow_coercions(schemas[operation.request])
-    for row in Streams(cast("Services", None)).list_operations():
+    for row in Streams(cast(Services, None)).list_operations():
         if row.uploads or row.downloads:
             method = "put" if row.uploads else "get"
             paths.setdefault(PREFIX + row.path, {})[method] = _describe_file_call(row)
@@ -106,7 +102,7 @@ def _describe_file_call(row: StreamOperation) -> Object:
         "operationId": row.name,
         "summary": row.name.replace(".", " "),
         "description": row.request_record().__doc__,
-        "parameters": row.describe(PREFIX)["parameters"]
+        "parameters": describe_stream(row)["parameters"]
         + _header_parameters(row.action, forwardable=True),
         "security": [{"token": []}],
         "x-role": role.value if role else "",

@@ -6,22 +6,17 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from pydantic import ValidationError
+from pydantic import BaseModel, ValidationError
 
 from novacron.api.errors import InvalidRequestError
 from novacron.api.rest.validation_messages import format_error
 
 if TYPE_CHECKING:
-    from pydantic import BaseModel
-
     from novacron.api.operations.operation import Operation
 
 
 def parse_request(
-    operation: Operation,
-    path: Mapping[str, str],
-    query: Iterable[tuple[str, str]],
-    body: bytes,
+    operation: Operation, path: Mapping[str, str], query: Iterable[tuple[str, str]], body: bytes
 ) -> BaseModel:
     """Validate a REST call and return the request record for *operation*.
 
@@ -44,11 +39,7 @@ def parse_request(
     # Strict: a number sent as a JSON string is an error, but the first release accepted some.
     strict = None if operation.forgiving else True
     return _validate(
-        record,
-        lambda record: record.model_validate_json(text, strict=strict),
-        faults,
-        path,
-        "body",
+        record, lambda record: record.model_validate_json(text, strict=strict), faults, path, "body"
     )
 
 

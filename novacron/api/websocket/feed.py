@@ -21,7 +21,7 @@ from novacron.orchestration.hosts.restarts import read_with_retry
 from novacron.tasks.events import Event, Events
 
 if TYPE_CHECKING:
-    from novacron.api.task_events import TaskEvents
+    from novacron.api.operations.task_events import TaskEvents
     from novacron.orchestration.requests import FollowEvents
 
 MAX_CONNECTION_FRACTION = 0.75

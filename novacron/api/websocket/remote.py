@@ -5,17 +5,14 @@ from __future__ import annotations
 import json
 import struct
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
+from novacron.api.websocket.upload import Upload
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
-from novacron.http.websocket import MAX_MESSAGE_BYTES, StreamLostError
-
-if TYPE_CHECKING:
-    from novacron.api.websocket.streams import Upload
-    from novacron.http.websocket import WebSocket
+from novacron.http.websocket import MAX_MESSAGE_BYTES, StreamLostError, WebSocket
 
 _HEAD: Final = struct.Struct(">BI")
 """The frame type and payload length."""

@@ -7,10 +7,9 @@ data; ``{"task": …}`` and ``{"error": …}`` are responses.
 from __future__ import annotations
 
 import contextlib
-import inspect
 import json
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
@@ -21,19 +20,20 @@ import trio
 from novacron.api.errors import GuestUnreachableError, StreamInvalidError, UnauthenticatedError
 from novacron.api.operations.operation import (
     Group,
+    Services,
     match_path,
     request_record,
     split_vm_node,
     wait_for_orchestration,
 )
+from novacron.api.operations.task_events import TaskEvents
 from novacron.api.rest.problems import problem_of, status_of
-from novacron.api.task_events import TaskEvents
 from novacron.api.websocket.consoles import Consoles
 from novacron.api.websocket.download import Download
 from novacron.api.websocket.feed import Feed
-from novacron.component import JsonObject
+from novacron.api.websocket.upload import Upload
 from novacron.errors import NovaCronError
-from novacron.http.asgi import Receive, Scope, Send, problem_document, respond_json, wants_websocket
+from novacron.http.asgi import Receive, Scope, Send, problem_document, wants_websocket
 from novacron.http.websocket import (
     MAX_PAYLOAD_BYTES,
     StoppingError,
@@ -47,7 +47,6 @@ from novacron.record import Record
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
-    from novacron.api.component import Services
     from novacron.api.operations.caller import Caller
     from novacron.orchestration import requests
 
@@ -55,7 +54,6 @@ STOPPED = "the node is shutting down; reconnect once it is back"
 
 TOKEN_RECHECK_SECONDS = 5.0
 
-END = '{"end": true}'
 
 Handler = Callable[["Caller", Any, Any], Awaitable[None]]
 """Takes the caller, the request record and a stream that is not yet accepted. An error raised
@@ -79,19 +77,6 @@ class StreamOperation(Record):
 
     def request_record(self) -> type[BaseModel]:
         return request_record(self.request)
-
-    def describe(self, prefix: str) -> JsonObject:
-        """Describe the stream for the OpenAPI document's ``x-novacron`` extension."""
-        from novacron.api.rest.openapi import record_parameters
-
-        in_path = [part[1:-1] for part in self.path.split("/") if part.startswith("{")]
-        return {
-            "name": self.name,
-            "path": prefix + self.path,
-            "action": self.action,
-            "description": inspect.getdoc(self.handler),
-            "parameters": record_parameters(self.request_record(), in_path),
-        }
 
 
 class Streams(Group):
@@ -305,32 +290,6 @@ class Streams(Group):
                 why=exc.strerror or str(exc),
                 remedy="check the VM's state with `novacron vm show`",
             ) from exc
-
-
-class Upload:
-    """A file uploaded as the body of a ``PUT``, with the WebSocket interface."""
-
-    def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        self._scope = scope
-        self._receive = receive
-        self._send = send
-        self._complete = False
-
-    async def accept(self) -> None:
-        self._scope["state"]["deadline"].deadline = math.inf
-
-    async def receive(self) -> bytes | str | None:
-        while not self._complete:
-            message = await self._receive()
-            if message["type"] == "http.disconnect":
-                return None
-            self._complete = not message.get("more_body", False)
-            if message["body"]:
-                return bytes(message["body"])
-        return END
-
-    async def send_json(self, content: Mapping[str, Any]) -> None:
-        await respond_json(self._send, 202, content)
 
 
 async def watch_token(authenticate: Callable[[], Awaitable[object]]) -> None:

@@ -18,8 +18,9 @@ from novacron.cli.cluster.join import format_config_options, join_warnings, read
 from novacron.cli.context_file import LOCAL
 from novacron.cli.stored import ArgumentError, Subparsers, add_action, parse_duration, report
 from novacron.config import cluster_settings, data_directory_for
-from novacron.config.loaded import LoadedConfiguration, as_plain
+from novacron.config.loaded import LoadedConfiguration
 from novacron.config.options import load_from, running_configuration
+from novacron.config.schema import as_plain
 from novacron.errors import ConfigError, NovaCronError
 
 if TYPE_CHECKING:

@@ -11,12 +11,11 @@ from pathlib import Path
 from typing import Any
 
 from novacron import rights
-from novacron.cli.database.commands import read_node_id
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.parser import version
-from novacron.cli.stored import ArgumentError, StoredNode
+from novacron.cli.stored import ArgumentError, NoNodeError, StoredNode
 from novacron.config.options import load_for_command
 from novacron.database.copies.loader import check_revision
 from novacron.database.copies.operations import (
@@ -40,6 +39,8 @@ from novacron.database.copies.tables import (
 from novacron.database.copies.writer import unused_name, write_backup
 from novacron.database.schema import migrations_after
 from novacron.database.store import DatabaseCorruptError
+from novacron.environment.identity import decode_identity
+from novacron.units import NodeId
 
 EXIT_PENDING = 3
 
@@ -54,6 +55,23 @@ class DatabaseProgress(ProgressDisplay):
         if size_:
             parts.append(format_size(size_))
         self.show(", ".join(parts), rows, total)
+
+
+def read_node_id(node: StoredNode) -> NodeId:
+    """Read the node id from the data directory. Raises NoNodeError if that fails."""
+    path = node.directory.identity
+    try:
+        return decode_identity(path.read_bytes())
+    except OSError as error:
+        why = error.strerror or type(error).__name__
+    except ValueError as error:
+        why = str(error)
+    raise NoNodeError(
+        f"cannot read the node id from {path}",
+        why=why,
+        remedy="start the node once, or restore its identity.json",
+        key="system.data_dir",
+    )
 
 
 def operations_of(node: StoredNode, engine: str | None = None) -> Operations:

@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 import argparse
-from typing import TYPE_CHECKING
 
 from novacron.cli.manual import Formatter, manual
-from novacron.cli.stored import NoNodeError, StoredNode, Subparsers, add_action
-
-if TYPE_CHECKING:
-    from novacron.units import NodeId
+from novacron.cli.stored import Subparsers, add_action
 
 _FILES = {
     "DATA_DIR/database/novacron.db": "the database, unless database.path is set",
@@ -131,10 +127,7 @@ def _register_copies(actions: Subparsers) -> None:
                 "--to postgresql",
                 "copy a file to the configured server",
             ),
-            (
-                "novacron database copy --from sqlite: --to postgresql",
-                "copy this node's own file",
-            ),
+            ("novacron database copy --from sqlite: --to postgresql", "copy this node's own file"),
         ],
     )
     copy.add_argument(
@@ -173,23 +166,3 @@ def _run(args: argparse.Namespace) -> int:
     from novacron.cli.database.actions import ACTIONS
 
     return ACTIONS[args.action](args)
-
-
-def read_node_id(node: StoredNode) -> NodeId:
-    """Read the node id from the data directory. Raises NoNodeError if that fails."""
-
-    from novacron.environment.identity import decode_identity
-
-    path = node.directory.identity
-    try:
-        return decode_identity(path.read_bytes())
-    except OSError as error:
-        why = error.strerror or type(error).__name__
-    except ValueError as error:
-        why = str(error)
-    raise NoNodeError(
-        f"cannot read the node id from {path}",
-        why=why,
-        remedy="start the node once, or restore its identity.json",
-        key="system.data_dir",
-    )

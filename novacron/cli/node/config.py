@@ -96,7 +96,7 @@ def _running_overrides(loaded: LoadedConfiguration) -> dict[str, Any]:
     from novacron.config.explain import differing_values
 
     running = running_configuration(data_directory_for(loaded.settings))
-    return {} if running is None else differing_values(loaded, running)
+    return {} if running is None else differing_values(loaded.value, running)
 
 
 def explain(args: argparse.Namespace) -> int:

@@ -12,12 +12,8 @@ from typing import Any
 from urllib.parse import quote
 
 from novacron.address import host_of, is_loopback
-from novacron.cli.client import (
-    NodeUnreachableError,
-    add_address_options,
-    client_for,
-    running_address,
-)
+from novacron.cli.client import NodeUnreachableError, add_address_options, client_for
+from novacron.cli.endpoint import running_address
 from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.tables import table
 from novacron.cli.stored import (

@@ -12,18 +12,19 @@ import json
 import math
 import secrets
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from time import time
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import trio
 
 from novacron import documents
 from novacron.cluster.collections.collection import PREFIX, VOTERS_ONLY_PREFIX, prefix_of
+from novacron.cluster.collections.service import Collections
 from novacron.cluster.state import backup_file
 from novacron.cluster.state.backup_file import MAX_FILE_BYTES, Backup, restore_error
 from novacron.cluster.state.embedded import EmbeddedState
-from novacron.cluster.state.engine import next_epoch
+from novacron.cluster.state.engine import Engine, next_epoch
 from novacron.cluster.state.errors import (
     BackupInvalidError,
     StateError,
@@ -31,6 +32,7 @@ from novacron.cluster.state.errors import (
     voter_required_error,
 )
 from novacron.cluster.state.etcd.engine import EtcdEngine, set_epoch
+from novacron.cluster.state.hybrid import HybridStore
 from novacron.cluster.state.store import (
     DEFAULT_TIMEOUT_SECONDS,
     MAX_VALUE_BYTES,
@@ -41,9 +43,6 @@ from novacron.cluster.state.store import (
     check_commit,
 )
 from novacron.component import JsonObject
-
-if TYPE_CHECKING:
-    from novacron.cluster.state.service import Service
 
 CHUNK_BYTES: Final = 512 * 1024
 MAX_TRANSFERS: Final = 2
@@ -61,8 +60,16 @@ _RESTORABLE_TRUST_PREFIXES: Final = (
 
 
 class Backups:
-    def __init__(self, service: Service, clusters: Sequence[str]) -> None:
-        self._service = service
+    def __init__(
+        self,
+        store: HybridStore,
+        collections: Collections,
+        engines: Callable[[], Sequence[Engine]],
+        clusters: Sequence[str],
+    ) -> None:
+        self._store = store
+        self._engines = engines
+        self._collections = collections
         self._clusters = clusters
         self._downloads: dict[str, tuple[bytes, int]] = {}
         self._uploads: dict[str, bytearray] = {}
@@ -76,7 +83,7 @@ class Backups:
         if not id:
             # Read first, so that a state reset in between is not taken to predate the backup.
             started_over = await self._read_reset_marker()
-            listing = await self._service.store.list(PREFIX)
+            listing = await self._store.list(PREFIX)
             records = {entry.key: entry.value for entry in listing.entries}
             backup = Backup(self._clusters[0], time(), started_over, records)
             made = await trio.to_thread.run_sync(backup_file.encode, backup)
@@ -107,22 +114,21 @@ class Backups:
 
         Raises StateError. An interrupted restore can be repeated.
         """
-        service = self._service
         if id not in self._uploads:
             raise _unknown_transfer_error()
         backup = await trio.to_thread.run_sync(backup_file.decode, bytes(self._uploads[id]))
         if backup.cluster not in self._clusters or not 0 <= backup.created < 2**35:
             raise restore_error("the backup belongs to another cluster")
-        if not service.collections.is_voter():
+        if not self._collections.is_voter():
             raise voter_required_error()
         async with self._restoring:
             # Unless the state was replaced, a missing token was revoked or has expired.
             replaced = await self._read_reset_marker() != backup.started_over
             # A single node that lost state/ starts afresh without a reset marker.
-            replaced = replaced or not (await service.store.list(_API_TOKENS)).entries
+            replaced = replaced or not (await self._store.list(_API_TOKENS)).entries
             restored: Counter[str] = Counter()
             for _ in range(MAX_ATTEMPTS):
-                live = {entry.key: entry for entry in (await service.store.list(PREFIX)).entries}
+                live = {entry.key: entry for entry in (await self._store.list(PREFIX)).entries}
                 puts, tokens_left_out = await trio.to_thread.run_sync(
                     _plan_restore, backup.records, live, with_tokens and replaced
                 )
@@ -153,7 +159,7 @@ class Backups:
             expected = [
                 Expect(key, live[key].revision if key in live else None) for key, _ in batch
             ]
-            if not dry_run and await self._service.store.commit(expected, batch) is None:
+            if not dry_run and await self._store.commit(expected, batch) is None:
                 return False
             restored.update(prefix_of(put.key).split("/")[-2] for put in batch)
         return True
@@ -161,7 +167,7 @@ class Backups:
     async def _begin_epoch(self) -> None:
         """Start a new epoch, so that every node lists the records again and corrects its own."""
         failure: StateError = StateUnavailableError("this node does not store the cluster state")
-        for engine in self._service.engines():
+        for engine in self._engines():
             try:
                 with trio.move_on_after(DEFAULT_TIMEOUT_SECONDS):
                     if isinstance(engine, EmbeddedState):
@@ -174,7 +180,7 @@ class Backups:
         raise failure
 
     async def _read_reset_marker(self) -> str:
-        entry = await self._service.store.get(STARTED_OVER_KEY)
+        entry = await self._store.get(STARTED_OVER_KEY)
         return "" if entry is None else entry.value.decode()
 
 

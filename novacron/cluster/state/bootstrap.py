@@ -1,4 +1,4 @@
-"""Bootstraps the cluster state: once automatically, and again only on an operator's reset.
+"""Bootstraps the cluster state, once; only an operator starts over (``reset.py``).
 
 A node that has belonged to a state keeps the voter list in ``pki/`` and never bootstraps another.
 """
@@ -6,38 +6,41 @@ A node that has belonged to a state keeps the voter list in ``pki/`` and never b
 from __future__ import annotations
 
 import logging
-import secrets
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import trio
 
 from novacron.cluster.state import succession
 from novacron.cluster.state.embedded import EmbeddedState
-from novacron.cluster.state.engine import next_epoch
-from novacron.cluster.state.errors import StateError, VoterRefusedError
-from novacron.cluster.state.etcd.engine import init_state
-from novacron.cluster.state.messages import About, Keepers
+from novacron.cluster.state.errors import StateError
+from novacron.cluster.state.etcd.engine import EtcdEngine, init_state
+from novacron.cluster.state.messages import Keepers
 from novacron.cluster.state.mode import PROBE_KEY
-from novacron.cluster.state.store import (
-    AWAITS_START_OVER_PREFIX,
-    MAX_CHANGES,
-    STARTED_OVER_KEY,
-    Delete,
-    Put,
-)
-from novacron.cluster.state.voters.handover import write_entries
-
-if TYPE_CHECKING:
-    from novacron.cluster.state.service import Service
+from novacron.cluster.state.voter_list import VoterList
+from novacron.data_directory import DataDirectory
+from novacron.network import Network
 
 logger = logging.getLogger("novacron.state")
 
 RETRY_SECONDS: Final = 1.0
-PROBE_SECONDS: Final = 5.0
 START_OVER_COMMAND: Final = "novacron cluster recover --start-over"
 
 
-async def find_cluster_state(service: Service) -> None:
+class Candidate(Protocol):
+    """A node that may bootstrap the state."""
+
+    node_id: str
+    network: Network
+    voter_list: VoterList
+    embedded: EmbeddedState | None
+    file_epoch: int
+    in_cluster: trio.Event
+
+    @property
+    def is_founder(self) -> bool: ...
+
+
+async def find_cluster_state(service: Candidate) -> None:
     """Adopt the peers' cluster state or, if they know none, bootstrap it from this node's file.
 
     A founder without a voter list is either new or restored from a single-node backup; only its
@@ -55,16 +58,19 @@ async def find_cluster_state(service: Service) -> None:
 
 
 async def find_external_state(
-    service: Service, clusters: tuple[str, ...], may_bootstrap: bool
+    engines: list[EtcdEngine],
+    directory: DataDirectory,
+    clusters: tuple[str, ...],
+    may_bootstrap: bool,
 ) -> None:
     """Bootstrap the cluster state in an external etcd, unless this node has used it before."""
-    path = service.directory.voter_list
+    path = directory.voter_list
     cluster, last = await trio.to_thread.run_sync(succession.load, path)
     if last is not None and last.engine == "external" and cluster in clusters:
         return
     failure = ""
     while True:
-        for engine in service.external:
+        for engine in engines:
             try:
                 if may_bootstrap:
                     await init_state(engine.member)
@@ -77,129 +83,3 @@ async def find_external_state(
                     logger.warning("cannot use the etcd at dwcp.ass.endpoints: %s", exc)
                 failure = str(exc)
         await trio.sleep(RETRY_SECONDS)
-
-
-async def start_over(service: Service, *, others_stay_off: bool) -> None:
-    """Replace a lost cluster state with this node's replica of the records, without VM owners.
-
-    Raises:
-      VoterRefusedError: the state is not lost, or *others_stay_off* was not given.
-      StateError: the new state cannot be written.
-    """
-    reports = await service.voter_list.collect_reports(
-        [row["node_id"] for row in service.network.nodes()]
-    )
-    available = await _is_state_available(service)
-    waiting = (await service.store.list(AWAITS_START_OVER_PREFIX)).entries if available else ()
-    if available and not waiting:
-        raise _start_over_error("the cluster state is not lost", "see `novacron cluster status`")
-    if not available and not service.external:
-        _check_no_surviving_state(service, reports | {service.node_id: service.status_report()})
-        _check_peers_accept_reset(service, reports)
-    if not others_stay_off:
-        raise _start_over_error(
-            "VMs would run twice if an unreachable node is still running with the old state",
-            "make sure that the unreachable nodes are off, then add --others-stay-off",
-        )
-    logger.warning("starting over with a new cluster state")
-    if available:
-        # This state was bootstrapped by a node that did not know of the lost one.
-        done = [Delete(entry.key) for entry in waiting[: MAX_CHANGES - 1]]
-        await service.store.commit((), [Put(STARTED_OVER_KEY, _new_reset_marker()), *done])
-    elif service.external:
-        await _reset_external_state(service)
-    else:
-        await _reset_embedded_state(service, reports)
-
-
-async def _is_state_available(service: Service) -> bool:
-    if not service.in_cluster.is_set() and service.network.sessions():
-        return False
-    try:
-        await service.store.get(PROBE_KEY, within=PROBE_SECONDS)
-    except StateError:
-        return False
-    return True
-
-
-def _check_no_surviving_state(service: Service, reports: dict[str, About]) -> None:
-    keepers = service.voter_list.current
-    if keepers is None:
-        return
-    for node, about in reports.items():
-        if about.failure and not about.revision:
-            continue
-        # A learner that restarted without a voter does not respond and cannot be recovered.
-        if (node in keepers.nodes and about.member) or (node in keepers.copies and about.revision):
-            name = service.display_name(node)
-            raise _start_over_error(
-                f"{name} still has the cluster state",
-                f"run `novacron cluster recover --others-stay-off` on {name}",
-            )
-        if keepers.engine == "embedded" and node in keepers.nodes:
-            raise _start_over_error(
-                f"{service.display_name(node)} still has the cluster state", "try again"
-            )
-
-
-def _check_peers_accept_reset(service: Service, reports: dict[str, About]) -> None:
-    """Refuse a reset on a non-voter while a voter or learner is up, which would ignore it."""
-    keepers = service.voter_list.current
-    holders = () if keepers is None else (*keepers.nodes, *keepers.copies)
-    if service.node_id in holders:
-        return
-    for node in holders:
-        if node in reports:
-            raise _start_over_error(
-                "the other nodes accept a new state only from a voter",
-                f"run this command on {service.display_name(node)}",
-            )
-
-
-async def _reset_embedded_state(service: Service, reports: dict[str, About]) -> None:
-    lists = (service.voter_list.current, *(about.keepers for about in reports.values()))
-    epoch = next_epoch(max((max(one.epoch, one.origin) for one in lists if one), default=0))
-    entries = [*service.collections.records().items(), (STARTED_OVER_KEY, _new_reset_marker())]
-    embedded = service.embedded
-    # An interruption must not leave an empty file, which the next boot would use as the state.
-    with trio.CancelScope(shield=True):
-        if embedded is None:
-            embedded = EmbeddedState(service.state_file, service.directory)
-            await service.quarantine_etcd()
-            await embedded.open()
-        await embedded.reset(epoch, entries)
-        await service.adopt_file(
-            embedded, succession.recovered_list(epoch, "embedded", service.node_id)
-        )
-
-
-async def _reset_external_state(service: Service) -> None:
-    entries = [*service.collections.records().items(), (STARTED_OVER_KEY, _new_reset_marker())]
-    failure = None
-    for engine in service.external:
-        try:
-            with trio.fail_after(PROBE_SECONDS):
-                if await engine.has_state():
-                    raise _start_over_error(
-                        "the external etcd still has the cluster state", "try again"
-                    )
-        except VoterRefusedError:
-            raise
-        except (StateError, trio.TooSlowError) as exc:
-            failure = exc
-            continue
-        await write_entries(engine.member, entries)
-        await init_state(engine.member)
-        return
-    raise _start_over_error(
-        f"the external etcd is unreachable ({failure or 'timeout'})", "start etcd, then try again"
-    )
-
-
-def _new_reset_marker() -> bytes:
-    """Return a random marker by which a restore detects that the state was reset."""
-    return secrets.token_hex(8).encode()
-
-
-def _start_over_error(why: str, remedy: str) -> VoterRefusedError:
-    return VoterRefusedError("cannot start over with a new cluster state", why=why, remedy=remedy)

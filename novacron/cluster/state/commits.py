@@ -19,9 +19,7 @@ from novacron.cluster.state.store import MAX_CHANGES, MAX_COMMIT_BYTES, Put, Rev
 from novacron.observe import Counter
 
 _COMMITS: Final = Counter(
-    "novacron_state_commits_total",
-    "Commits to the cluster state, by outcome.",
-    ("outcome",),
+    "novacron_state_commits_total", "Commits to the cluster state, by outcome.", ("outcome",)
 )
 MAX_BATCHES_IN_FLIGHT: Final = 2
 """More would make batches smaller and cost more in total."""

@@ -144,11 +144,11 @@ class State(Announcer, ObservableComponent):
           VoterRefusedError: recovery is unsafe or unnecessary.
         """
         service = await self.service()
-        from novacron.cluster.state import bootstrap
+        from novacron.cluster.state import reset
         from novacron.cluster.state.voters.recovery import recover
 
         async with self._recovering:
-            action = bootstrap.start_over if start_over else recover
+            action = reset.start_over if start_over else recover
             await action(service, others_stay_off=others_stay_off)
         await service.mode.leave_gossip()
         return await self.describe()

@@ -58,8 +58,7 @@ class RemoteEngine:
         self, prefix: str, after: str, at: Revision | None, *, eventual: bool
     ) -> Page | None:
         response = await self._request(
-            READ,
-            {"prefix": prefix, "after": after, "at": at and list(at), "eventual": eventual},
+            READ, {"prefix": prefix, "after": after, "at": at and list(at), "eventual": eventual}
         )
         if response["entries"] is None:
             return None

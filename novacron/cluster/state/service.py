@@ -12,7 +12,7 @@ from typing import Any, Final
 import trio
 
 from novacron.cluster.collections.service import Collections
-from novacron.cluster.members import MemberSync
+from novacron.cluster.members import CERTIFICATES, MemberSync
 from novacron.cluster.state.backup import Backups
 from novacron.cluster.state.bootstrap import (
     START_OVER_COMMAND,
@@ -57,7 +57,6 @@ from novacron.cluster.state.voters.handover import copy_to_etcd
 from novacron.cluster.state.voters.maintenance import restart_if_outdated, run_maintenance
 from novacron.cluster.state.voters.process import Voter
 from novacron.cluster.state.voters.reconciler import VOTER_LIST_KEY, MembershipReconciler
-from novacron.cluster.trust.authority_records import CERTIFICATES
 from novacron.config.dwcp import AssSettings
 from novacron.data_directory import DataDirectory
 from novacron.errors import NovaCronError
@@ -128,7 +127,7 @@ class Service:
         self.voter_list = VoterList(
             directory, self._clusters, network, self.status_report, self._discard_outdated_state
         )
-        self.backups = Backups(self, self._clusters)
+        self.backups = Backups(self.store, self.collections, self.engines, self._clusters)
         self.server = StateServer(self._own_engine, self.is_voter, self._is_learner)
         self.reconciler = MembershipReconciler(
             node_id,
@@ -161,13 +160,12 @@ class Service:
         self._nursery: trio.Nursery | None = None
         network.watch_expulsions(self._on_expelled)
 
-    # --- Engines ------------- ---------------------------------------------------------------------
+    # --- Engines ----------------------------------------------------------------------------------
 
     def engines(self) -> Sequence[Engine]:
         if self.external:
             return self.external
-        own = self._own_engine()
-        found: list[Engine] = [] if own is None else [own]
+        found: list[Engine] = [] if (own := self._own_engine()) is None else [own]
         keepers = self.voter_list.current
         if self.active_file is None and keepers is not None:
             for node in keepers.nodes:
@@ -202,11 +200,8 @@ class Service:
 
     async def _serve(self, handler: RequestHandler, session: PeerSession, body: bytes) -> bytes:
         if not await self.voter_list.may_serve(session):
-            return pack(
-                error_response(
-                    StateUnavailableError("this node does not have the current cluster state")
-                )
-            )
+            error = StateUnavailableError("this node does not have the current cluster state")
+            return pack(error_response(error))
         return await handler(session, body)
 
     @property
@@ -228,7 +223,7 @@ class Service:
         # Every voter holds the CA key, but only one node created the CA.
         return (certificates.is_first_node and certificates.joined is None) or self.settings.founder
 
-    # --- Lifecycle---------------------------------------------------------------------------------
+    # --- Lifecycle --------------------------------------------------------------------------------
 
     async def open(self) -> None:
         """Locate the cluster state and open its local files. Raises DatabaseError or VoterError."""
@@ -265,10 +260,8 @@ class Service:
                 nursery.start_soon(self.collections.run)
                 nursery.start_soon(self.members.run)
                 if self.external:
-                    may_bootstrap = (
-                        self._security.certificates.joined is None or self.settings.founder
-                    )
-                    await find_external_state(self, self._clusters, may_bootstrap)
+                    founds = self._security.certificates.joined is None or self.settings.founder
+                    await find_external_state(self.external, self.directory, self._clusters, founds)
                 else:
                     await self._run_voter_tasks()
         finally:

@@ -18,9 +18,7 @@ MAX_CONCURRENT_LOOKUPS: Final = 32
 """Per node; further lookups are rejected rather than queued behind a slow store."""
 
 CHECKS: Final = Counter(
-    "novacron_cluster_token_checks_total",
-    "Cluster token checks, by outcome.",
-    ("outcome",),
+    "novacron_cluster_token_checks_total", "Cluster token checks, by outcome.", ("outcome",)
 )
 
 

@@ -18,6 +18,7 @@ import trio
 from novacron import documents
 from novacron.cluster.collections.collection import Collection, SharedRecord
 from novacron.cluster.errors import AuthorityUnreachableError, TrustMessageError
+from novacron.cluster.members import CERTIFICATES, CertificateRecord
 from novacron.cluster.state.errors import StateError
 from novacron.cluster.tokens.lookups import LookupLimit
 from novacron.cluster.trust import authority_holders as holders
@@ -70,25 +71,6 @@ class JoinTokenRecord(SharedRecord):
     node_name: str
 
 
-class CertificateRecord(SharedRecord):
-    """See :class:`Issued`."""
-
-    serial: str
-    node_id: str
-    key: str
-    names: tuple[str, ...]
-    issued: float
-    not_after: float
-    certificate: str
-    token: str | None
-    revoked: float | None
-    reason: str
-    authority: str
-    node_name: str
-    holder: bool
-    node_revoked: bool
-
-
 class RevocationRecord(SharedRecord):
     at: float
     reason: str
@@ -103,7 +85,6 @@ class RotationReportRecord(SharedRecord):
 
 
 JOIN_TOKENS: Final = Collection("join-tokens", JoinTokenRecord, voters_only=True)
-CERTIFICATES: Final = Collection("certificates", CertificateRecord, voters_only=True)
 REVOCATIONS: Final = Collection("revocations", RevocationRecord, voters_only=True)
 ROTATION_REPORTS: Final = Collection("rotation-reports", RotationReportRecord, voters_only=True)
 _ALL: Final[tuple[Collection[Any], ...]] = (

@@ -124,8 +124,7 @@ class AuthorityRequests:
             joined = self._security.certificates.joined
             if joined is None:
                 raise NotAuthorityError(
-                    "cannot request a certificate",
-                    why="this node has not joined another node's CA",
+                    "cannot request a certificate", why="this node has not joined another node's CA"
                 )
             self.attempts += 1
             try:

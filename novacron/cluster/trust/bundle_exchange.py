@@ -35,9 +35,7 @@ _BUNDLE_NUMBER = Gauge(
     "Number of the CA bundle in use; 0 until the first CA rotation.",
 )
 _BUNDLES_OFFERED = Counter(
-    "novacron_trusted_roots_lists_total",
-    "CA bundles offered by peers, by outcome.",
-    ("outcome",),
+    "novacron_trusted_roots_lists_total", "CA bundles offered by peers, by outcome.", ("outcome",)
 )
 
 
@@ -136,8 +134,7 @@ class BundleExchange:
         about = {"stage": bundle.stage, "authorities": list(certificates.authority_hashes())}
         origin = source.node_id if source is not None else "this node"
         logger.info(
-            "activated a new CA bundle",
-            extra={"number": bundle.number, **about, "source": origin},
+            "activated a new CA bundle", extra={"number": bundle.number, **about, "source": origin}
         )
         expelled = self._network.expel_revoked()
         self._changed()

@@ -431,8 +431,7 @@ class Trust(ObservableComponent):
             differs = data not in (b"", self._security.certificates.revocations.current.pem)
             if differs and await trio.to_thread.run_sync(self._import_missing_revocations, data):
                 logger.warning(
-                    "reissued the CRL with missing entries from node %s",
-                    session.node_id,
+                    "reissued the CRL with missing entries from node %s", session.node_id
                 )
                 await self._enforce_new_crl(None)
         except NovaCronError as exc:

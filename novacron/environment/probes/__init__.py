@@ -1,7 +1,5 @@
 """The probes: functions that each read one fact about the host, mostly from /proc and /sys."""
 
-from __future__ import annotations
-
 from novacron.environment.fact import Probe
 from novacron.environment.probes import cgroup, hardware, network, storage, system
 

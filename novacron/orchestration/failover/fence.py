@@ -13,8 +13,9 @@ from novacron.orchestration.failover.ownership import Ownership
 from novacron.orchestration.replication.status import ReplicationStatus
 from novacron.orchestration.vms.failover_checks import failover_blocker
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.stored import Stored
 from novacron.vm.errors import VmUnavailableError
-from novacron.vm.spec import Stored, Vm
+from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
 
 MARK_KIND: Final = "shared_vm"

@@ -32,11 +32,12 @@ from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.service import VmService
 from novacron.placement.hosts import disk
+from novacron.stored import Stored
 from novacron.tasks.events import Events
 from novacron.tasks.queue import Tasks
 from novacron.vm.errors import VmUnavailableError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.spec import Image, Stored, Taken, Vm, next_generation
+from novacron.vm.spec import Image, Taken, Vm, next_generation
 from novacron.vm.storage import transfer
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import FIRST_SPEC_VERSION, required_version

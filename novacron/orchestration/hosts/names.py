@@ -18,12 +18,11 @@ from novacron.cluster.collections.collection import Collection, SharedRecord
 from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 from novacron.orchestration.catalog.records import VMS
-from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours
+from novacron.orchestration.hosts.neighbours import Neighbour, Neighbours, ambiguous_name
 from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.names import Names
 from novacron.record import Record
-from novacron.tasks.references import ambiguous_name
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.spec import Vm
 

@@ -23,7 +23,7 @@ from novacron.orchestration.hosts.vm_list import VmList
 from novacron.orchestration.peer_calls import Empty
 from novacron.orchestration.peers import Node, Peers, UnknownRequestError
 from novacron.record import Record
-from novacron.tasks.references import MIN_ID_PREFIX_LENGTH, ambiguous_name
+from novacron.tasks.references import MIN_ID_PREFIX_LENGTH
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 
 QUERY_TIMEOUT_SECONDS: Final = 1.0
@@ -445,3 +445,18 @@ def _legacy_neighbour(node: Node, room: Room) -> Neighbour:
     )
     why = f"release {LEGACY_RELEASE} does not report its VMs to other nodes"
     return Neighbour(node, "older", why, time.time(), host)
+
+
+def ambiguous_name(reference: str, vms: Sequence[tuple[str, str, str]]) -> VmInvalidError:
+    """Build the error for a name that matches several *vms*, each given as (id, name, node)."""
+    places = {id: f"{name}@{node}" for id, name, node in vms}
+    counts = Counter(place.lower() for place in places.values())
+    choices = sorted(
+        place if counts[place.lower()] == 1 else f"{place} ({id[:8]})"
+        for id, place in places.items()
+    )
+    return VmInvalidError(
+        f"the VM name {reference} is ambiguous",
+        why=f"it matches {', '.join(choices)}",
+        remedy="specify the VM as NAME@NODE, or by its id",
+    )

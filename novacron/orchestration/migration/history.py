@@ -27,11 +27,12 @@ from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Peers, UnknownRequestError
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
+from novacron.stored import Stored
 from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.hypervisor import MIGRATED_HISTORY_FILE, Hypervisor
 from novacron.vm.qemu import console_log
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.spec import Move, Stored, Vm
+from novacron.vm.spec import Move, Vm
 
 log = logging.getLogger("novacron.vm")
 

@@ -1,7 +1,5 @@
 """Metrics of outgoing migrations."""
 
-from __future__ import annotations
-
 from novacron.observe import Counter, Histogram
 
 MIGRATIONS = Counter(

@@ -10,8 +10,8 @@ import time
 from typing import Final
 
 from novacron.database.host_records import Change, HostRecords, Put, Remove
+from novacron.stored import Stored
 from novacron.tasks.stored_records import load_records
-from novacron.vm.spec import Stored
 
 KIND: Final = "migration_receipt"
 MAX_RECEIPTS: Final = 2000

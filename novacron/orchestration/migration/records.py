@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from novacron.stored import Stored
 from novacron.tasks.record import TaskArguments, UndoStep
-from novacron.vm.spec import Move, Stored
+from novacron.vm.spec import Move
 
 
 class Promise(Stored):

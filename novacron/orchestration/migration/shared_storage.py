@@ -19,9 +19,10 @@ from novacron.orchestration.migration.messages import (
 from novacron.orchestration.migration.offer import Offer
 from novacron.orchestration.peers import Node, Peers, UnknownRequestError
 from novacron.orchestration.pools.sharing import PoolSharing
+from novacron.stored import new_id
 from novacron.units import MIB
 from novacron.vm.errors import VmConflictError, VmUnavailableError
-from novacron.vm.spec import Vm, new_id
+from novacron.vm.spec import Vm
 from novacron.vm.storage import probes, transfer, volumes
 from novacron.vm.storage.pools import LOCAL, Pool, Pools
 from novacron.vm.storage.transfer import SnapshotFile

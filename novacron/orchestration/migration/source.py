@@ -59,6 +59,7 @@ from novacron.orchestration.vms.power import Power, check_not_handed_over
 from novacron.orchestration.vms.power_commands import StartTask
 from novacron.orchestration.vms.provisioner import Provisioner
 from novacron.orchestration.vms.restores import Restores
+from novacron.stored import new_id
 from novacron.tasks.progress import PrecopyEstimator
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.vm.devices.registry import drive_of, migration_blockers, writable_disks
@@ -70,7 +71,7 @@ from novacron.vm.qemu import command_line
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.features import query_guest_cpu
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.spec import Move, Vm, new_id, next_generation
+from novacron.vm.spec import Move, Vm, next_generation
 from novacron.vm.storage import transfer
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools, pools_of
@@ -164,9 +165,7 @@ class MigrationSource:
         except VmError as exc:
             why = f"{exc.what}: {exc.why}" if exc.why else exc.what
             raise type(exc)(
-                f"{vm.name} cannot migrate to {node.name}",
-                why=why,
-                remedy=exc.remedy,
+                f"{vm.name} cannot migrate to {node.name}", why=why, remedy=exc.remedy
             ) from exc
 
     async def plan(self, params: MigrateVm) -> Node:

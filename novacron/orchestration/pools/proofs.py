@@ -17,8 +17,8 @@ from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.errors import NovaCronError
 from novacron.orchestration.peers import Peers
 from novacron.orchestration.pools.sharing import POOL_IDENTITY, IdentityRequest, PoolSharing
+from novacron.stored import Stored
 from novacron.tasks.stored_records import load_records
-from novacron.vm.spec import Stored
 from novacron.vm.storage.pools import Pool, Pools
 
 KIND: Final = "pool_proof"

@@ -9,8 +9,9 @@ import trio
 from novacron.component import JsonObject
 from novacron.database.host_records import HostRecords, Put, Remove
 from novacron.orchestration.migration.history import ReplicaState
+from novacron.stored import Stored
 from novacron.tasks.stored_records import load_records
-from novacron.vm.spec import Stored, Vm
+from novacron.vm.spec import Vm
 
 KIND: Final = "replicated"
 

@@ -33,6 +33,7 @@ from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.service import VmService
 from novacron.placement.hosts import CPUS, MEMORY, NETWORK, Demands, Host, Need, disk
 from novacron.placement.processors import features
+from novacron.stored import Stored
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, check_done
 from novacron.vm.errors import (
@@ -46,7 +47,6 @@ from novacron.vm.errors import (
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.cpu_models import invalid_model, normalize_model
 from novacron.vm.settings import MAX_CPU_MODEL_CHARACTERS, version_of_settings
-from novacron.vm.spec import Stored
 
 if TYPE_CHECKING:
     from novacron.placement.core import Decision

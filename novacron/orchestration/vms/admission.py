@@ -19,6 +19,7 @@ from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.names import Names
 from novacron.orchestration.vms.ports import check_ports
 from novacron.record import Record
+from novacron.stored import Stored
 from novacron.tasks.stored_records import load_records
 from novacron.text import format_size
 from novacron.vm.cloud_init.seed import seed_files
@@ -35,7 +36,7 @@ from novacron.vm.qemu.allowances import guest_capacity_bytes
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.cpu_probe import CpuProbeError
 from novacron.vm.qemu.machine_types import check_machine_type
-from novacron.vm.spec import Stored, Vm
+from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
 from novacron.vm.versions import SPEC_VERSION, check_receiver
 

@@ -16,12 +16,13 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power, restarts_after
+from novacron.stored import Stored
 from novacron.tasks.queue import Tasks
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.spec import Stored, Vm
+from novacron.vm.spec import Vm
 
 log = logging.getLogger("novacron.agent")
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from novacron.orchestration.requests import CreateVm, EditVm
 from novacron.orchestration.vms.inventory import Inventory
+from novacron.stored import new_id
 from novacron.text import format_size
 from novacron.units import MIB
 from novacron.vm.cloud_init.seed import check_user_data, read_ssh_key
@@ -17,7 +18,7 @@ from novacron.vm.devices.seed import seed_disk
 from novacron.vm.errors import VmInvalidError
 from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.settings import SETTINGS
-from novacron.vm.spec import Disk, Image, Nic, Vm, new_id
+from novacron.vm.spec import Disk, Image, Nic, Vm
 from novacron.vm.storage.volumes import new_name
 
 

@@ -20,12 +20,13 @@ from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.provisioner import UndoCreate
 from novacron.orchestration.vms.snapshots import Snapshots, vm_at_snapshot
 from novacron.orchestration.vms.views import summary
+from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.vm.devices import registry, state_files
 from novacron.vm.errors import VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.spec import Disk, Nic, Snapshot, Vm, VmSpec, new_id
+from novacron.vm.spec import Disk, Nic, Snapshot, Vm, VmSpec
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 from novacron.vm.storage.volumes import Volume

@@ -22,6 +22,7 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.store import TrashStore, log_trashed
+from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
@@ -29,16 +30,11 @@ from novacron.tasks.rollback import Trashed
 from novacron.text import format_size
 from novacron.vm.devices.pci import free_disk_slot
 from novacron.vm.devices.registry import drive_of, writable_disks
-from novacron.vm.errors import (
-    VmConflictError,
-    VmInvalidError,
-    VmNotFoundError,
-    VmUnresponsiveError,
-)
+from novacron.vm.errors import VmConflictError, VmInvalidError, VmNotFoundError, VmUnresponsiveError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import hot_plug
 from novacron.vm.qemu.guest import Guest
-from novacron.vm.spec import Disk, Vm, new_id
+from novacron.vm.spec import Disk, Vm
 from novacron.vm.storage import trash, volumes
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools

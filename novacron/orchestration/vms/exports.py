@@ -15,12 +15,13 @@ from novacron.orchestration.containment import contained
 from novacron.orchestration.vms.capture import Capture, capture
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.overlays import Overlays
+from novacron.stored import new_id
 from novacron.tasks.queue import ENDED, Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, UndoStep, check_done
 from novacron.vm import archive
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmConflictError, VmError
-from novacron.vm.spec import Snapshot, Vm, new_id
+from novacron.vm.spec import Snapshot, Vm
 from novacron.vm.storage.pools import Pools
 
 POLL_INTERVAL_SECONDS = 1.0

@@ -15,11 +15,12 @@ from novacron.component import JsonObject
 from novacron.orchestration.requests import ImportImage, ListImages
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
+from novacron.stored import Stored, new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm.errors import VmConflictError, VmInvalidError
 from novacron.vm.hypervisor import Hypervisor
-from novacron.vm.spec import Image, Stored, new_id
+from novacron.vm.spec import Image
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.images import store
 from novacron.vm.storage.images.download import download, parse

@@ -12,13 +12,14 @@ from novacron.orchestration.vms.images import ImageNames
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.views import summary
+from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.vm import archive
 from novacron.vm.cloud_init.seed import instance_id
 from novacron.vm.devices.registry import with_image
 from novacron.vm.errors import VmConflictError
-from novacron.vm.spec import Image, Vm, new_id
+from novacron.vm.spec import Image, Vm
 from novacron.vm.storage.images import store
 from novacron.vm.storage.images.incoming import receive
 from novacron.vm.storage.pools import LOCAL, Pool, Pools

@@ -13,12 +13,13 @@ from novacron.orchestration.requests import OfVm, RestartVm, StopVm
 from novacron.orchestration.vms.fence import Fence
 from novacron.orchestration.vms.inventory import Inventory
 from novacron.orchestration.vms.power import Power, check_not_handed_over
+from novacron.stored import Stored
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.vm.errors import VmConflictError, VmNotFoundError
 from novacron.vm.qemu.allowances import scaled_seconds
 from novacron.vm.qemu.guest import MAX_START_SECONDS
-from novacron.vm.spec import Stored, Vm
+from novacron.vm.spec import Vm
 
 START_DEADLINE_SECONDS = MAX_START_SECONDS + 120.0
 """For a start task, including its time in the queue; scaled up for a large guest."""
@@ -58,13 +59,7 @@ _MIGRATING = ("vm.migrate", "vm.settle")
 class PowerCommands:
     """Sets a VM's desired power state and brings the VM into it."""
 
-    def __init__(
-        self,
-        inventory: Inventory,
-        power: Power,
-        tasks: Tasks,
-        fence: Fence,
-    ) -> None:
+    def __init__(self, inventory: Inventory, power: Power, tasks: Tasks, fence: Fence) -> None:
         self._inventory = inventory
         self._power = power
         self._tasks = tasks

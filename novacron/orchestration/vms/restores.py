@@ -21,6 +21,7 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.store import TrashStore, log_trashed, pools_of_vm
+from novacron.stored import new_id
 from novacron.tasks.queue import TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.rollback import Trashed
@@ -29,7 +30,7 @@ from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmCapacityError, VmError, VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import saved_memory
-from novacron.vm.spec import Hardware, Snapshot, Vm, new_id
+from novacron.vm.spec import Hardware, Snapshot, Vm
 from novacron.vm.storage import trash
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools

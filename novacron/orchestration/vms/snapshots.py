@@ -16,6 +16,7 @@ from novacron.orchestration.vms.power import Power
 from novacron.orchestration.vms.restores import Restores, vm_at_snapshot
 from novacron.orchestration.vms.trash.entries import with_snapshot, without_snapshot
 from novacron.orchestration.vms.trash.store import pools_of_vm
+from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments, UndoStep
 from novacron.tasks.references import find
@@ -25,7 +26,7 @@ from novacron.vm.errors import VmConflictError, VmError, VmNotFoundError
 from novacron.vm.hypervisor import Hypervisor
 from novacron.vm.live import overlays as live_layers
 from novacron.vm.live import saved_memory
-from novacron.vm.spec import Snapshot, Vm, new_id
+from novacron.vm.spec import Snapshot, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
@@ -104,10 +105,7 @@ class Snapshots:
         """Queue a task that creates a snapshot, with memory if requested. Raises VmError."""
         vm = self._inventory.find_vm(request.vm)
         arguments = SnapshotTask(
-            id=vm.id,
-            snapshot=new_id(),
-            name=request.name,
-            memory=request.memory,
+            id=vm.id, snapshot=new_id(), name=request.name, memory=request.memory
         )
         await self._check_create(vm, arguments)
         return await self._tasks.enqueue(arguments, vm.name, caller=caller, holds=[vm.id])

@@ -20,11 +20,9 @@ from novacron.security.keys.ring_key import RING_KEY_BYTES, RingKey, derive
 if TYPE_CHECKING:
     from novacron.config.schema import SecuritySettings
     from novacron.data_directory import DataDirectory
-    from novacron.security.keys.pkcs11 import KeyModule
 
 Slot = Mapping[str, Any]
 
-_CONTEXT = "novacron ring key v2"
 _NONCE_BYTES = 16
 
 
@@ -110,7 +108,7 @@ class LocalMasterKey(MasterKey):
         for index, slot in enumerate(slots):
             if slot.get("kind") != self.kind or slot.get("check") != self._check:
                 continue
-            sealed = _decode_sealed(slot)
+            sealed = decode_sealed(slot)
             nonce, masked = (
                 sealed[:_NONCE_BYTES],
                 sealed[_NONCE_BYTES : _NONCE_BYTES + RING_KEY_BYTES],
@@ -132,41 +130,7 @@ class LocalMasterKey(MasterKey):
         return derive(self._authenticate, data)
 
 
-class ModuleMasterKey(MasterKey):
-    """A master key that never leaves its HSM, accessed through PKCS#11."""
-
-    kind = "pkcs11"
-    mechanism = "CKM_AES_GCM"
-
-    def __init__(self, module: KeyModule) -> None:
-        super().__init__(str(module.uri))
-        self._module = module
-
-    def seal(self, ring: RingKey) -> Slot:
-        sealed = self._module.encrypt(ring.key, _CONTEXT)
-        return {
-            "kind": self.kind,
-            "reference": self.reference,
-            "mechanism": self.mechanism,
-            "sealed": base64.b64encode(sealed).decode(),
-        }
-
-    def unseal(self, slots: Sequence[Slot]) -> tuple[int, RingKey] | None:
-        mine = [
-            index
-            for index, slot in enumerate(slots)
-            if slot.get("kind") == self.kind and slot.get("mechanism") == self.mechanism
-        ]
-        if not mine:
-            return None
-        opened = self._module.decrypt([_decode_sealed(slots[index]) for index in mine], _CONTEXT)
-        for index, key in zip(mine, opened, strict=True):
-            if key is not None and len(key) == RING_KEY_BYTES:
-                return index, RingKey(key)
-        return None
-
-
-def _decode_sealed(slot: Slot) -> bytes:
+def decode_sealed(slot: Slot) -> bytes:
     try:
         return base64.b64decode(slot["sealed"], validate=True)
     except (KeyError, TypeError, ValueError):

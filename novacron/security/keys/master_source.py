@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from novacron.data_directory import DataDirectory
 from novacron.durable import fsync_directory
 from novacron.security.errors import SecretReferenceError
-from novacron.security.keys.master import LocalMasterKey, MasterKey, ModuleMasterKey, ModuleOptions
+from novacron.security.keys.master import LocalMasterKey, MasterKey, ModuleOptions
 from novacron.security.keys.references import (
     MASTER_KEY_BYTES,
     decode_master_key,
@@ -75,6 +75,8 @@ class KeyReference:
 
     def open(self) -> MasterKey:
         if self.module is not None:
+            from novacron.security.keys.pkcs11 import ModuleMasterKey
+
             return ModuleMasterKey(self.module)
         data = read_secret(self.text, key=_CONFIG_KEY, environ=self._environ)
         return LocalMasterKey(decode_master_key(data, self.text), self.text)

@@ -27,13 +27,15 @@ from novacron import documents
 from novacron.durable import remove_durably
 from novacron.log.redaction import mask
 from novacron.security.errors import SecretReferenceError
-from novacron.security.keys.master import ModuleOptions
+from novacron.security.keys.master import MasterKey, ModuleOptions, Slot, decode_sealed
 from novacron.security.keys.pkcs11_failures import error_from_response, is_retryable
 from novacron.security.keys.pkcs11_uri import KeyUri
 from novacron.security.keys.references import child_environment, read_secret
+from novacron.security.keys.ring_key import RING_KEY_BYTES, RingKey
 from novacron.security.storage import disk_errors, write_document
 
 _PROGRAM = Path(__file__).with_name("pkcs11_process.py")
+_CONTEXT = "novacron ring key v2"
 _KILL_GRACE_SECONDS = 1.0
 """How long to wait for a killed process, whose driver may be stuck in the kernel."""
 _RETRY_DELAYS_SECONDS = (0.05, 0.2)
@@ -237,6 +239,40 @@ class KeyModule:
             for serial, (salt, digest) in noted.items()
         }
         write_document(path, {"refused": body})
+
+
+class ModuleMasterKey(MasterKey):
+    """A master key that never leaves its HSM, accessed through PKCS#11."""
+
+    kind = "pkcs11"
+    mechanism = "CKM_AES_GCM"
+
+    def __init__(self, module: KeyModule) -> None:
+        super().__init__(str(module.uri))
+        self._module = module
+
+    def seal(self, ring: RingKey) -> Slot:
+        sealed = self._module.encrypt(ring.key, _CONTEXT)
+        return {
+            "kind": self.kind,
+            "reference": self.reference,
+            "mechanism": self.mechanism,
+            "sealed": base64.b64encode(sealed).decode(),
+        }
+
+    def unseal(self, slots: Sequence[Slot]) -> tuple[int, RingKey] | None:
+        mine = [
+            index
+            for index, slot in enumerate(slots)
+            if slot.get("kind") == self.kind and slot.get("mechanism") == self.mechanism
+        ]
+        if not mine:
+            return None
+        opened = self._module.decrypt([decode_sealed(slots[index]) for index in mine], _CONTEXT)
+        for index, key in zip(mine, opened, strict=True):
+            if key is not None and len(key) == RING_KEY_BYTES:
+                return index, RingKey(key)
+        return None
 
 
 def _hash_pin(pin: str, salt: bytes) -> bytes:

@@ -33,11 +33,6 @@ class GuestCpu(Record):
         return {"vendor": self.vendor, "features": sorted(self.features)}
 
 
-def cpu_from_wire(wire: Mapping[str, Any]) -> GuestCpu:
-    """Parse the result of :meth:`GuestCpu.to_wire`. Raises KeyError, TypeError."""
-    return GuestCpu(str(wire["vendor"]), frozenset(map(str, wire["features"])))
-
-
 def cpu_queries(model: str, path: str) -> list[tuple[str, JsonObject]]:
     """Return the QMP queries for :func:`read_cpu`, given the CPU *model* and a vCPU's *path*."""
     # QEMU applies the flags of its -cpu to every CPU of that model, so the name alone is expanded. A static

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import re
 import socket
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 
 import trio
 
 from novacron.vm.errors import VmUnresponsiveError
-
-if TYPE_CHECKING:
-    from novacron.vm.qemu.guest import Guest
 
 CONNECT_TIMEOUT_SECONDS = 10.0
 POLL_SECONDS = 0.05
@@ -19,6 +16,14 @@ KEEPALIVE_SECONDS = 15
 """Between two probes of an idle connection; the kernel gives up after nine."""
 
 _LINE = re.compile(r"TCP\[(\w+)\]\s+\d+\s+(\S+)\s+(\d+)\s+(\S+)\s+(\d+)")
+
+
+class Guest(Protocol):
+    name: str
+
+    async def execute(
+        self, command: str, arguments: dict[str, str] = ..., *, wait_while_busy: bool = ...
+    ) -> Any: ...
 
 
 class GuestConnection(trio.abc.HalfCloseableStream):

@@ -12,8 +12,9 @@ from pathlib import Path
 import trio
 
 from novacron.durable import fsync_directory
+from novacron.stored import Stored
 from novacron.vm.errors import VmConflictError
-from novacron.vm.spec import Disk, Image, Stored, Vm
+from novacron.vm.spec import Disk, Image, Vm
 from novacron.vm.storage import volumes
 from novacron.vm.storage.driver import PoolDriver, StagedVolume
 from novacron.vm.storage.drivers import driver_for

@@ -11,9 +11,8 @@ from typing import Any
 import pytest
 import trio
 
-from novacron.api import cluster_reader
 from novacron.api.forwarded import ForwardedCalls
-from novacron.api.operations import responses
+from novacron.api.operations import cluster_reader, responses
 from novacron.api.rest.router import Router
 from novacron.api.websocket.streams import Streams
 from novacron.cli.node import events as events_command

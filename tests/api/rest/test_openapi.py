@@ -10,13 +10,11 @@ from typing import Any, cast
 import httpx
 import pytest
 
-from novacron.api.component import Services
 from novacron.api.errors import InvalidRequestError
-from novacron.api.gate import SESSION_PATH
 from novacron.api.operations import Operation, responses
-from novacron.api.operations.operation import split_vm_node
+from novacron.api.operations.operation import Services, split_vm_node
+from novacron.api.rest.call import PREFIX, SESSION_PATH
 from novacron.api.rest.probes import PROBES
-from novacron.api.rest.router import PREFIX
 from novacron.api.rest.served_openapi import served_document
 from novacron.api.rest.validation import parse_query, parse_request
 from novacron.api.websocket.streams import StreamOperation, Streams

@@ -21,7 +21,7 @@ from trio_websocket import (
 )
 
 from novacron.api import Api
-from novacron.api.component import Services
+from novacron.api.operations.operation import Services
 from novacron.api.websocket.streams import Streams
 from novacron.http import websocket
 from novacron.security import Role

@@ -13,8 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from novacron.cli import client
-from novacron.cli.client import client_for, is_loopback, read_token, split_address
+from novacron.cli import endpoint
+from novacron.cli.client import client_for, is_loopback, split_address
+from novacron.cli.context_file import read_token
 from novacron.cli.output.tables import cell, pairs, table
 from novacron.cli.parser import build_parser
 from novacron.data_directory import DataDirectory
@@ -187,10 +188,10 @@ def test_the_token_is_not_shown_to_another_users_process_that_has_the_nodes_numb
 ) -> None:
     # Its number came round again, and it listens where the node did.
     write_node(node, os.getpid(), rest.address)
-    real = client._owner_uid
+    real = endpoint._owner_uid
     with monkeypatch.context() as patch:
         patch.setattr(
-            client, "_owner_uid", lambda path: 4711 if "proc" in str(path) else real(path)
+            endpoint, "_owner_uid", lambda path: 4711 if "proc" in str(path) else real(path)
         )
         assert f"stale: process {os.getpid()}" in fails(run, *at(node))
     assert rest.asked == []

@@ -12,7 +12,7 @@ import trio
 
 from bench.servers.etcd import EtcdCluster
 from novacron.cluster.collections.local_copy import LocalCopy
-from novacron.cluster.state import bootstrap
+from novacron.cluster.state import reset
 from novacron.cluster.state.embedded import EmbeddedState
 from novacron.cluster.state.errors import (
     StateUnavailableError,
@@ -51,7 +51,7 @@ from tests.network.conftest import until
 
 @pytest.fixture(autouse=True)
 def short_probe(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bootstrap, "PROBE_SECONDS", 2.0)
+    monkeypatch.setattr(reset, "PROBE_SECONDS", 2.0)
 
 
 def moved(known: Keepers, epoch: int) -> Keepers:
@@ -101,7 +101,7 @@ async def test_a_lost_state_is_replaced_only_by_the_operator(tmp_path: Path) -> 
         await second.service.store.put("c/things/a", b"1")
         await until(second.service.collections.records)
         with pytest.raises(VoterRefusedError, match="not lost"):
-            await bootstrap.start_over(second.service, others_stay_off=True)
+            await reset.start_over(second.service, others_stay_off=True)
         await check_a_non_voter_changes_no_voters(first, second)
 
         await first.stop()
@@ -112,10 +112,10 @@ async def test_a_lost_state_is_replaced_only_by_the_operator(tmp_path: Path) -> 
         assert "--start-over" in first.service.health_problem
         assert "--start-over" in (await cluster_status(first.service))["why"]
         with pytest.raises(VoterRefusedError, match="only from a voter"):
-            await bootstrap.start_over(second.service, others_stay_off=True)
+            await reset.start_over(second.service, others_stay_off=True)
         with pytest.raises(VoterRefusedError, match="would run twice"):
-            await bootstrap.start_over(first.service, others_stay_off=False)
-        await bootstrap.start_over(first.service, others_stay_off=True)
+            await reset.start_over(first.service, others_stay_off=False)
+        await reset.start_over(first.service, others_stay_off=True)
         assert await second.service.store.get(STARTED_OVER_KEY) is not None
         assert not first.service.health_problem
         await first.stop()
@@ -138,7 +138,7 @@ async def test_the_copy_wins_over_a_restored_only_voter(tmp_path: Path) -> None:
         await first.start(nursery, second)
         await until(lambda: "cluster recover" in first.service.health_problem)
         with pytest.raises(VoterRefusedError, match="still has the cluster state"):
-            await bootstrap.start_over(first.service, others_stay_off=True)
+            await reset.start_over(first.service, others_stay_off=True)
         await recover(second.service, others_stay_off=True)
         entry = await first.service.store.get("a", within=60)
         assert entry is not None
@@ -200,7 +200,7 @@ async def test_an_interrupted_start_over_leaves_no_empty_state(
         monkeypatch.setattr(EmbeddedState, "reset", interrupt)
         monkeypatch.setattr(service.voter, "remove_member", unseat)
         with trio.CancelScope() as command:
-            await bootstrap._reset_embedded_state(service, {})
+            await reset._reset_embedded_state(service, {})
         assert await service.store.get(STARTED_OVER_KEY) is not None
 
 
@@ -239,6 +239,6 @@ async def test_a_wiped_external_etcd_gets_no_second_state(tmp_path: Path) -> Non
             with pytest.raises(StateUnavailableError, match="no cluster state"):
                 await node.service.store.get("c/things/a", within=0.5)
             assert "--start-over" in (await cluster_status(node.service))["why"]
-            await bootstrap.start_over(node.service, others_stay_off=True)
+            await reset.start_over(node.service, others_stay_off=True)
             assert await node.service.store.get("c/things/a") is not None
             await node.stop()

@@ -9,9 +9,10 @@ from typing import Any, cast
 import pytest
 import trio
 
+from novacron.cluster.members import CERTIFICATES
 from novacron.cluster.state.component import State
 from novacron.cluster.trust import authority_keys, messages
-from novacron.cluster.trust.authority_records import CERTIFICATES, JOIN_TOKENS, REVOCATIONS
+from novacron.cluster.trust.authority_records import JOIN_TOKENS, REVOCATIONS
 from novacron.cluster.trust.component import Trust
 from novacron.component import HealthDepth, HealthState
 from novacron.config.dwcp import AssSettings

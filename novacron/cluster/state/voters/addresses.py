@@ -5,19 +5,21 @@ from __future__ import annotations
 import http.client
 import json
 import logging
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
 from novacron.address import is_address, join_address, split_address
 from novacron.cluster.state.etcd.member import MemberInfo
 from novacron.cluster.state.messages import About, Keepers, Seating
-from novacron.cluster.state.voters.process import Proxy
+from novacron.cluster.state.voter_list import VoterList
+from novacron.cluster.state.voters.eligibility import Eligibility
+from novacron.cluster.state.voters.process import Proxy, Voter
+from novacron.cluster.state.voters.reconciler import MembershipReconciler
 from novacron.errors import NovaCronError
 from novacron.security import Security
 
 if TYPE_CHECKING:
-    from novacron.cluster.state.service import Service
     from novacron.cluster.state.voters.relay import Relay
 
 logger = logging.getLogger("novacron.state")
@@ -28,8 +30,20 @@ REPORT_VALID_SECONDS: Final = 10.0
 _SCHEME: Final = "https://"
 
 
+class VoterNode(Protocol):
+    node_id: str
+    voter: Voter
+    voter_list: VoterList
+    eligibility: Eligibility
+    reconciler: MembershipReconciler
+
+    @property
+    def active_file(self) -> object | None: ...
+    def status_report(self) -> About: ...
+
+
 class PeerUrlUpdater:
-    def __init__(self, service: Service, security: Security) -> None:
+    def __init__(self, service: VoterNode, security: Security) -> None:
         self._service = service
         self._security = security
         self._voter = service.voter

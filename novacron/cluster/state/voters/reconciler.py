@@ -17,14 +17,7 @@ from novacron.address import host_of
 from novacron.cluster.state.errors import VoterRefusedError
 from novacron.cluster.state.etcd.member import Member
 from novacron.cluster.state.etcd.member import MemberInfo as EtcdSeat
-from novacron.cluster.state.messages import (
-    SEAT,
-    About,
-    Seating,
-    pack,
-    raise_for_error,
-    unpack,
-)
+from novacron.cluster.state.messages import SEAT, About, Seating, pack, raise_for_error, unpack
 from novacron.cluster.state.store import StateStore
 from novacron.cluster.state.voter_list import VoterList
 from novacron.cluster.state.voters.core import (

@@ -1,7 +1,5 @@
 """Metrics of links. No label is a peer, a link or a stream: those are in ``/api/v1/dwcp``."""
 
-from __future__ import annotations
-
 from novacron.observe import Counter, Gauge
 
 LINKS = Gauge("novacron_dwcp_links", "Open links to peers.", ("protocol",))

@@ -7,9 +7,8 @@ Python starts objects and waits for events; nothing here runs for each chunk, an
 from __future__ import annotations
 
 import contextlib
-import itertools
 import socket
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Sequence
 from typing import Any, Final
 
 import trio
@@ -18,6 +17,7 @@ from novacron._native.ffi import NativeNotFoundError, Pointer, native, struct_to
 from novacron._native.hde import CODECS
 from novacron._native.rdma import Channel
 from novacron.dwcp.amst.links.native_objects import (
+    EventDispatcher,
     Failure,
     NativeTransmission,
     source_fields,
@@ -62,43 +62,6 @@ class StreamEvent(Record):
     stream_id: int
     reason: str
     """Why the stream was lost."""
-
-
-class EventDispatcher:
-    """Dispatches the C engine's events to their links and objects.
-
-    Args:
-      fd: Readable when *poll* has events.
-    """
-
-    def __init__(self, fd: int, poll: Callable[[], Iterable[Pointer]]) -> None:
-        self.tags = itertools.count(1)
-        """Source of the numbers that identify links and objects in events."""
-        self.handlers: dict[int, Callable[[Pointer], None]] = {}
-        self._fd = fd
-        self._poll = poll
-        self._polling = False
-        self._waiters = trio.lowlevel.ParkingLot()
-
-    async def dispatch_until(self, done: trio.Event) -> None:
-        """Dispatch engine events until a handler sets *done*.
-
-        Any waiter can dispatch, so objects can be closed after the engine's task is cancelled.
-        """
-        while not done.is_set():
-            if self._polling:
-                await self._waiters.park()
-                continue
-            self._polling = True
-            try:
-                await trio.lowlevel.wait_readable(self._fd)
-                for event in self._poll():
-                    if handler := self.handlers.get(event.object or event.link):
-                        handler(event)
-            finally:
-                self._polling = False
-                # Wake all: the events may concern any of them, and one has to poll next.
-                self._waiters.unpark_all()
 
 
 class NativeEngine:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import time
 from array import array
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, Protocol
 
 import trio
 
@@ -32,9 +33,6 @@ from novacron.dwcp.hde.report import (
 from novacron.dwcp.link import Have, Progress, Source, Target
 from novacron.errors import DwcpError
 from novacron.record import Record
-
-if TYPE_CHECKING:
-    from novacron.dwcp.amst.links.native import NativeLink
 
 _POLICIES: Final = ("off", "adaptive", "fixed")
 """In the order of ``enum nc_amst_policy``."""
@@ -63,8 +61,54 @@ class Failure(Record):
         return known.get(self.code, self.code.lower().replace("_", " "))
 
 
+class EventDispatcher:
+    """Dispatches the C engine's events to their links and objects.
+
+    Args:
+      fd: Readable when *poll* has events.
+    """
+
+    def __init__(self, fd: int, poll: Callable[[], Iterable[Pointer]]) -> None:
+        self.tags = itertools.count(1)
+        """Source of the numbers that identify links and objects in events."""
+        self.handlers: dict[int, Callable[[Pointer], None]] = {}
+        self._fd = fd
+        self._poll = poll
+        self._polling = False
+        self._waiters = trio.lowlevel.ParkingLot()
+
+    async def dispatch_until(self, done: trio.Event) -> None:
+        """Dispatch engine events until a handler sets *done*.
+
+        Any waiter can dispatch, so objects can be closed after the engine's task is cancelled.
+        """
+        while not done.is_set():
+            if self._polling:
+                await self._waiters.park()
+                continue
+            self._polling = True
+            try:
+                await trio.lowlevel.wait_readable(self._fd)
+                for event in self._poll():
+                    if handler := self.handlers.get(event.object or event.link):
+                        handler(event)
+            finally:
+                self._polling = False
+                # Wake all: the events may concern any of them, and one has to poll next.
+                self._waiters.unpark_all()
+
+
+class ObjectOwner(Protocol):
+    """What a transmission needs of its link."""
+
+    _events: EventDispatcher
+    _objects: set[NativeTransmission]
+
+    def _lost_error(self) -> LinkLostError: ...
+
+
 class NativeTransmission:
-    """A :class:`~novacron.dwcp.link.Transmission` on a :class:`NativeLink`.
+    """A :class:`~novacron.dwcp.link.Transmission` on a native link.
 
     Args:
       pinned: Buffers that the engine's threads use until the object has ended.
@@ -72,7 +116,7 @@ class NativeTransmission:
 
     def __init__(
         self,
-        link: NativeLink,
+        link: ObjectOwner,
         tag: int,
         pointer: Pointer,
         *,

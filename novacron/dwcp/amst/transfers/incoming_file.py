@@ -7,7 +7,7 @@ from array import array
 from bisect import bisect_right
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 import trio
 
@@ -30,15 +30,23 @@ from novacron.dwcp.link import Base, Have, Link, Target, Transmission
 from novacron.dwcp.tree import compute_root
 from novacron.errors import NovaCronError
 
-if TYPE_CHECKING:
-    from novacron.dwcp.amst.transfers.deduplication import BlockCopier
-
 CHECKPOINT_SECONDS: Final = 1.0
 CHECKPOINT_BYTES: Final = 256 << 20
 """A crash loses at most one checkpoint interval or this many bytes."""
 _POLL_INTERVAL_SECONDS: Final = 0.1
 _ARRIVAL_TIMEOUT_SECONDS: Final = 60.0
 """From the sender's commit request until the last chunk must be written."""
+
+
+class Copier(Protocol):
+    """Fills the file with blocks that this node already has; see ``deduplication.py``."""
+
+    found: array[int]
+    parts_bytes: int
+    interrupted: bool
+
+    async def copy_page(self, page: Blocks) -> bytes: ...
+    async def stop(self) -> None: ...
 
 
 class IncomingFile:
@@ -61,7 +69,7 @@ class IncomingFile:
         )
         self.chunks = self.subject.chunks
         self.journal: Journal | None = None
-        self.copier: BlockCopier | None = None
+        self.copier: Copier | None = None
         self.transmission: Transmission | None = None
         self.deduplicated = 0
         """Bytes of whole chunks copied from other files."""

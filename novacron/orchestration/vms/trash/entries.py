@@ -11,8 +11,9 @@ from typing import Literal
 
 from novacron.component import JsonObject
 from novacron.record import Record
+from novacron.stored import Stored
 from novacron.vm.devices.registry import writable_disks
-from novacron.vm.spec import Disk, Displaced, Snapshot, Stored, Vm
+from novacron.vm.spec import Disk, Displaced, Snapshot, Vm
 
 Kind = Literal["state", "disk", "vm", "files"]
 

@@ -6,9 +6,10 @@ import re
 from collections.abc import Iterable, Mapping
 
 from novacron.orchestration.vms.trash.entries import displaced_disk, displaced_state
+from novacron.stored import new_id
 from novacron.units import MIB
 from novacron.vm.devices.pci import BOOT_DISK_SLOT
-from novacron.vm.spec import Disk, Displaced, Image, Nic, Vm, new_id
+from novacron.vm.spec import Disk, Displaced, Image, Nic, Vm
 from novacron.vm.storage import trash
 from novacron.vm.storage.pools import Pools
 

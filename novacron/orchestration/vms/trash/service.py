@@ -22,11 +22,11 @@ from novacron.orchestration.vms.trash.countdown import Countdown
 from novacron.orchestration.vms.trash.entries import Entry, entries_of_folder
 from novacron.orchestration.vms.trash.recovery import FolderRecovery
 from novacron.orchestration.vms.trash.store import TrashStore, pools_of
+from novacron.stored import new_id
 from novacron.tasks.queue import Task, TaskContext, Tasks
 from novacron.tasks.record import TaskArguments
 from novacron.tasks.stored_records import load_records
 from novacron.vm.errors import VmConflictError, VmError, VmInvalidError
-from novacron.vm.spec import new_id
 from novacron.vm.storage import trash
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pool, Pools

@@ -23,11 +23,12 @@ from novacron.orchestration.vms.trash.entries import (
     without_snapshot,
 )
 from novacron.orchestration.vms.trash.salvage import salvage
+from novacron.stored import new_id
 from novacron.tasks.references import find
 from novacron.tasks.stored_records import UnreadableRecord, load_records
 from novacron.vm.devices.registry import writable_disks
 from novacron.vm.errors import VmNotFoundError
-from novacron.vm.spec import Disk, Displaced, DisplacedBy, Image, Vm, new_id
+from novacron.vm.spec import Disk, Displaced, DisplacedBy, Image, Vm
 from novacron.vm.storage import trash, volumes
 from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pool, Pools

@@ -11,8 +11,9 @@ from pathlib import Path
 import trio
 
 from novacron.durable import fsync_directory
+from novacron.stored import new_id
 from novacron.vm.errors import VmConflictError, VmInvalidError
-from novacron.vm.spec import NAME_PATTERN, Image, new_id
+from novacron.vm.spec import NAME_PATTERN, Image
 from novacron.vm.storage import qemu_img
 from novacron.vm.storage.images.formats import ImageFormat, Kind, detect_format
 from novacron.vm.storage.images.incoming import Received

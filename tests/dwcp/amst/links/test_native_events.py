@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from novacron.dwcp.amst.links.native import EventDispatcher
+from novacron.dwcp.amst.links.native_objects import EventDispatcher
 
 
 class Spoken:

@@ -18,8 +18,8 @@ from novacron.orchestration.requests import (
     RestoreTrashEntry,
     StopVm,
 )
+from novacron.stored import new_id
 from novacron.vm.errors import VmCapacityError, VmConflictError, VmUnavailableError
-from novacron.vm.spec import new_id
 from tests.orchestration.qemu_host import MIB, bring, create, ended, failure, restore, take, until
 from tests.orchestration.replicas import content
 from tests.orchestration.vms.test_snapshots import die

@@ -4,26 +4,20 @@ from __future__ import annotations
 
 import os
 from array import array
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, Protocol, TypeAlias, TypeVar
 
 import trio
 
 from novacron.dwcp.amst.links.wire import ErrorNumber
-from novacron.dwcp.errors import (
-    REFUSALS,
-    LinkLostError,
-    ObjectRefusedError,
-)
+from novacron.dwcp.errors import REFUSALS, LinkLostError, ObjectRefusedError
 from novacron.dwcp.hde.report import EMPTY_REPORT, CodingReport
 from novacron.dwcp.link import Progress
 from novacron.errors import DwcpError
 from novacron.rates import Bucket
 
-if TYPE_CHECKING:
-    from novacron.dwcp.amst.links.v1.link import V1Link
-
+T = TypeVar("T")
 Key: TypeAlias = tuple[int, int]
 """The object number and generation."""
 
@@ -31,10 +25,27 @@ SMALL_CREDIT_BYTES: Final = 64
 """Window credit consumed by a frame without payload."""
 
 
+class SendQueue(Protocol):
+    def kick(self) -> None: ...
+    def sort(self) -> None: ...
+    def refuse(self, key: Key, number: ErrorNumber, os_errno: int) -> None: ...
+    def queue_read_ack(self, key: Key, offset: int) -> None: ...
+
+
+class Carrier(Protocol):
+    """What a transmission needs of its link."""
+
+    @property
+    def outbound(self) -> SendQueue: ...
+    def count_received(self, size: int) -> None: ...
+    def drop(self, transmission: V1Transmission) -> None: ...
+    async def run_in_thread(self, function: Callable[..., T], *arguments: object) -> T: ...
+
+
 class V1Transmission:
     """The base class of protocol v1 transmissions (:class:`~novacron.dwcp.link.Transmission`)."""
 
-    def __init__(self, link: V1Link, key: Key, chunks: int, priority: int, limit_bps: int) -> None:
+    def __init__(self, link: Carrier, key: Key, chunks: int, priority: int, limit_bps: int) -> None:
         self.key = key
         self.priority = priority
         self.paused = False

@@ -205,6 +205,9 @@ class V1Link:
         """Run blocking object I/O in a worker thread."""
         return await trio.to_thread.run_sync(function, *arguments, limiter=self._threads)
 
+    def count_received(self, size: int) -> None:
+        self.inbound.received_bytes += size
+
     def drop(self, transmission: V1Transmission) -> None:
         """Forget an object or byte stream that was aborted."""
         self.outbound.drop(transmission)

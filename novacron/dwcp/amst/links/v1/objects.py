@@ -5,20 +5,17 @@ from __future__ import annotations
 import errno
 import os
 from array import array
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from zlib import crc32
 
 from novacron.dwcp import runs
-from novacron.dwcp.amst.links.v1.base import Key, V1Transmission
+from novacron.dwcp.amst.links.v1.base import Carrier, Key, V1Transmission
 from novacron.dwcp.amst.links.wire import CHECKSUM_BYTES, HEADER_BYTES, check_content
 from novacron.dwcp.chunks import read_exactly
 from novacron.dwcp.errors import SOURCE_TRUNCATED, source_read_error, target_write_error
 from novacron.dwcp.link import Have, Source, Target, chunk_count
 from novacron.dwcp.tree import zero_leaf
 from novacron.record import Record
-
-if TYPE_CHECKING:
-    from novacron.dwcp.amst.links.v1.link import V1Link
 
 BLOCK_BYTES: Final = 4096
 """The granularity of holes in sparse files."""
@@ -42,7 +39,7 @@ class Piece(Record):
 class V1Object(V1Transmission):
     def __init__(
         self,
-        link: V1Link,
+        link: Carrier,
         key: Key,
         size: int,
         chunk_bytes: int,
@@ -96,7 +93,7 @@ class V1Object(V1Transmission):
 class SendingObject(V1Object):
     def __init__(
         self,
-        link: V1Link,
+        link: Carrier,
         key: Key,
         source: Source,
         chunk_bytes: int,
@@ -193,7 +190,7 @@ class SendingObject(V1Object):
 
 class ReceivingObject(V1Object):
     def __init__(
-        self, link: V1Link, key: Key, target: Target, chunk_bytes: int, have: Have | None
+        self, link: Carrier, key: Key, target: Target, chunk_bytes: int, have: Have | None
     ) -> None:
         super().__init__(link, key, target.size, chunk_bytes, have)
         self._target = target

@@ -7,24 +7,20 @@ import os
 import socket
 import stat
 from abc import abstractmethod
-from typing import TYPE_CHECKING
 
 import trio
 
-from novacron.dwcp.amst.links.v1.base import V1Transmission
+from novacron.dwcp.amst.links.v1.base import Carrier, V1Transmission
 from novacron.dwcp.amst.links.wire import ErrorNumber, FrameError
 from novacron.dwcp.errors import source_read_error, target_write_error
 from novacron.errors import DwcpError
-
-if TYPE_CHECKING:
-    from novacron.dwcp.amst.links.v1.link import V1Link
 
 
 class V1Pipe(V1Transmission):
     """A v1 byte stream, with one task that copies between a descriptor and the link."""
 
     def __init__(
-        self, link: V1Link, number: int, descriptor: int, priority: int, window_bytes: int
+        self, link: Carrier, number: int, descriptor: int, priority: int, window_bytes: int
     ) -> None:
         super().__init__(link, (number, 0), 0, priority, 0)
         self.window_bytes = window_bytes
@@ -60,7 +56,7 @@ class V1Pipe(V1Transmission):
 class SendingPipe(V1Pipe):
     def __init__(
         self,
-        link: V1Link,
+        link: Carrier,
         number: int,
         descriptor: int,
         chunk_bytes: int,
@@ -136,7 +132,7 @@ class SendingPipe(V1Pipe):
 
 
 class ReceivingPipe(V1Pipe):
-    def __init__(self, link: V1Link, number: int, descriptor: int, window_bytes: int) -> None:
+    def __init__(self, link: Carrier, number: int, descriptor: int, window_bytes: int) -> None:
         super().__init__(link, number, descriptor, 0, window_bytes)
         self._waiting = bytearray()
         """Received data awaiting a write; one buffer, so tiny segments add no overhead."""
@@ -197,7 +193,7 @@ class ReceivingPipe(V1Pipe):
             self._written += count
             self._done_bytes += count
             self._moved_bytes += count
-            self._link.inbound.received_bytes += count
+            self._link.count_received(count)
             if self._written - self._acked_offset >= self.window_bytes // 4:
                 self._send_read_ack()
 

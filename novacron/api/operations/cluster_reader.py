@@ -21,9 +21,8 @@ from novacron.orchestration.requests import ReadEvents
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
-    from novacron.api.component import Services
     from novacron.api.operations.caller import Caller
-    from novacron.api.operations.operation import Handler
+    from novacron.api.operations.operation import Handler, Services
     from novacron.api.operations.requests import ReadClusterAudit
     from novacron.orchestration.hosts.forwarder import Forwarder
     from novacron.orchestration.requests import ReadClusterEvents

@@ -1,0 +1,35 @@
+"""Lets a stream handler read the body of a plain ``PUT``."""
+
+import math
+from collections.abc import Mapping
+from typing import Any
+
+from novacron.http.asgi import Receive, Scope, Send, respond_json
+
+END = '{"end": true}'
+
+
+class Upload:
+    """A file uploaded as the body of a ``PUT``, with the WebSocket interface."""
+
+    def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        self._scope = scope
+        self._receive = receive
+        self._send = send
+        self._complete = False
+
+    async def accept(self) -> None:
+        self._scope["state"]["deadline"].deadline = math.inf
+
+    async def receive(self) -> bytes | str | None:
+        while not self._complete:
+            message = await self._receive()
+            if message["type"] == "http.disconnect":
+                return None
+            self._complete = not message.get("more_body", False)
+            if message["body"]:
+                return bytes(message["body"])
+        return END
+
+    async def send_json(self, content: Mapping[str, Any]) -> None:
+        await respond_json(self._send, 202, content)

@@ -1,0 +1,15 @@
+"""The base of the records that a node stores as JSON."""
+
+import uuid
+
+from pydantic import BaseModel, ConfigDict
+
+
+def new_id() -> str:
+    return str(uuid.uuid4())
+
+
+class Stored(BaseModel):
+    """An immutable record stored as JSON. Use ``model_copy(update=…)`` to change it."""
+
+    model_config = ConfigDict(extra="ignore", frozen=True, defer_build=True)
