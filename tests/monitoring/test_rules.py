@@ -168,7 +168,7 @@ def test_rules_are_replaced_and_ignored_by_name(tmp_path: Path, encoding: str) -
     ("fault", "said"),
     [
         ({"expr": "up >"}, "rule Bad of"),
-        ({"expr": ""}, "it needs"),
+        ({"expr": ""}, "are required"),
         ({"expr": "1 + 1"}, "names no metric"),
         ({"expr": "absent(up)"}, "absent() is supported only by Prometheus"),
         ({"expr": "up offset 5m"}, "offset"),

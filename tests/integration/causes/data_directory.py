@@ -165,7 +165,7 @@ CAUSES = (
         ready_file_nowhere,
         1,
         "cannot write the ready file {root}/run/ready.json",
-        "there is no directory {root}/run",
+        "directory {root}/run does not exist",
         "create the directory or make it writable for this user, or name another file with "
         "--ready-file",
     ),
