@@ -73,7 +73,7 @@ def test_boots_are_selected_by_position_and_by_the_beginning_of_their_id(
 @pytest.mark.parametrize(
     ("selector", "message"),
     [
-        ("-3", r"no boot report -3: 2 reports are kept in .*Choose one of -1 to -2"),
+        ("-3", r"no boot report -3: 2 reports are stored in .*Choose one of -1 to -2"),
         ("ab", r"'ab': 2 boot ids.*abd20000, abc1"),
         ("ff", r"'ff': 0 boot ids"),
         ("", r"matches ''"),
@@ -94,7 +94,7 @@ def test_a_selector_that_matches_nothing_says_what_is_there(
 def test_without_any_boot_the_message_says_so(store: ReportStore) -> None:
     with pytest.raises(ReportNotFoundError) as caught:
         store.find("-1")
-    caught.match("0 reports are kept.*Boot once")
+    caught.match("0 reports are stored.*Boot once")
 
 
 def test_a_damaged_report_is_quarantined_named_and_the_others_still_read(

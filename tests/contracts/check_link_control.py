@@ -228,7 +228,7 @@ async def a_source_that_shrank_is_known_to_the_sender(pair: Pair, directory: Pat
             near = pair.near.send_object(
                 number, 0, Source(size, fd=source, sparse=sparse), chunk_bytes=CHUNK
             )
-            with pytest.raises(SourceReadError, match="shorter"):
+            with pytest.raises(SourceReadError, match="truncated"):
                 await near.wait()
             await near.aclose()
             await far.aclose()

@@ -111,7 +111,7 @@ async def test_three_characters_are_too_few() -> None:
     world.meet(FIRST)
     with pytest.raises(PeerUnknownError, match=FIRST) as caught:
         await world.contacts.reach("bbb")
-    assert "4 or more" in caught.value.remedy
+    assert "at least 4" in caught.value.remedy
 
 
 async def test_an_ambiguous_beginning_names_those_it_may_be() -> None:

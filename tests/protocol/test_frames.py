@@ -95,7 +95,7 @@ def test_garbage_is_a_remote_protocol_error_or_an_incomplete_frame(data: bytes) 
 def test_a_frame_over_the_limit_is_refused_before_any_of_it_arrived() -> None:
     decoder = FrameDecoder(1000)
     decoder.feed(header(length=1001))
-    with pytest.raises(ViolationError, match="announces 1001 bytes") as caught:
+    with pytest.raises(ViolationError, match="1001 bytes") as caught:
         decoder.next_frame()
     assert caught.value.error_code is ErrorCode.LIMIT
     assert caught.value.why == "the limit is 1000"

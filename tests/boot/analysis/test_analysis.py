@@ -70,7 +70,7 @@ def test_a_file_is_written_and_named(
         ("blame", ["-1", "-2"], False, 2, "takes 1 boot(s), not 2"),
         ("diff", ["-1", "-2", "-1"], False, 2, "takes 2 boot(s), not 3"),
         ("plot", [], True, 2, "--analyze plot draws SVG; for JSON use --analyze json"),
-        ("blame", ["-9"], False, 1, "no boot report -9: 2 reports are kept"),
+        ("blame", ["-9"], False, 1, "no boot report -9: 2 reports are stored"),
     ],
 )
 def test_what_cannot_be_analysed_is_said_on_standard_error(

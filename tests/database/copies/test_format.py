@@ -110,7 +110,7 @@ def test_arbitrary_bytes_are_refused(fresh: Callable[[], Path], data: bytes) -> 
 
 
 def test_what_follows_the_end_is_found(fresh: Callable[[], Path], sample: bytes) -> None:
-    assert "follows" in refused(fresh, sample + b"x")
+    assert "after the end" in refused(fresh, sample + b"x")
 
 
 def test_a_later_format_is_named(fresh: Callable[[], Path], sample: bytes) -> None:
@@ -152,12 +152,12 @@ def test_the_forgery_is_read_where_nothing_is_wrong(fresh: Callable[[], Path]) -
 @pytest.mark.parametrize(
     ("content", "why"),
     [
-        ([0, [[1]]], "shape"),
-        ([0, [[1, 2, 3]]], "shape"),
-        ([0, [7]], "shape"),
+        ([0, [[1]]], "number of columns"),
+        ([0, [[1, 2, 3]]], "number of columns"),
+        ([0, [7]], "number of columns"),
         ([0, []], "no rows"),
-        ([2, [[1, "t"]]], "no table"),
-        ([-1, [[1, "t"]]], "no table"),
+        ([2, [[1, "t"]]], "unknown table"),
+        ([-1, [[1, "t"]]], "unknown table"),
         ([True, [[1, "t"]]], "no rows"),
         ([0, [[2**63, "t"]]], "64 bits"),
         ([0, [[[], "t"]]], "unknown type"),

@@ -161,7 +161,7 @@ def test_a_newer_revision_is_refused(root: Path, path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("columns", "why"),
-    [(["stranger", "x"], "a table stranger"), (["node_heartbeat", "x"], "a column x")],
+    [(["stranger", "x"], "table stranger"), (["node_heartbeat", "x"], "column x")],
 )
 def test_what_is_not_of_the_schema_is_refused(
     root: Path, path: Path, columns: list[str], why: str
@@ -344,7 +344,7 @@ def test_a_restoration_over_a_damaged_file_that_is_killed_loses_nothing(
 def test_tables_come_after_those_they_refer_to() -> None:
     a, b, c = (Table(name, (Column("x", "text"),), 0) for name in "abc")
     assert sort_by_dependency([a, b, c], {"a": ["b", "a"], "b": ["c", "elsewhere"]}) == (c, b, a)
-    with pytest.raises(BackupInvalidError, match="circle: a, b"):
+    with pytest.raises(BackupInvalidError, match="cycle: a, b"):
         sort_by_dependency([a, b, c], {"a": ["b"], "b": ["a"]})
 
 
