@@ -100,7 +100,7 @@ def _convert_error(location: Path, kind: str, layer: Layer) -> Problem:
 
 def _describe_type(value: Any) -> str:
     if value is None:
-        return "null"
+        return "empty"
     if isinstance(value, bool):
         return "a boolean"
     if isinstance(value, int | float):

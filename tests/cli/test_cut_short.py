@@ -100,7 +100,7 @@ WAITING_MODULES = {
     "vm/console.py": "WATCHES",
     "vm/relays.py": "WATCHES",
     "cluster/backup.py": "a test below",
-    "security/audit.py": "pages through a Follower",
+    "security/audit.py": "pages through a RetryingClient",
     "node/logs.py": "reads files, whether or not the node runs",
     "cluster/setup.py": "`join` is done when it waits, and warns",
     "security/token.py": "the token exists when it waits, and warns",
@@ -136,7 +136,7 @@ def test_no_command_that_streams_or_waits_is_left_out() -> None:
     local = {"logs", "audit anchors", "pki rotate status"}
     assert set(commands_with({"--watch", "--follow", "--wait"}, parser)) - WATCHES.keys() == local
     root = Path(cli.__file__).parent
-    waits = re.compile(r"\b(sleep|open_stream|Follower)\(")
+    waits = re.compile(r"\b(sleep|open_stream|RetryingClient)\(")
     found = {
         str(one.relative_to(root)) for one in root.rglob("*.py") if waits.search(one.read_text())
     }
@@ -363,7 +363,7 @@ def test_a_short_write_is_continued() -> None:
 
 
 def test_a_file_that_grows_is_not_uploaded_in_part() -> None:
-    with open(__file__, "rb") as file, pytest.raises(ArgumentError, match="longer"):
+    with open(__file__, "rb") as file, pytest.raises(ArgumentError, match="grew"):
         next(upload._read_blocks(file, 10, "image", ProgressDisplay(silent=True, lines=False)))
 
 

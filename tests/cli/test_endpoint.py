@@ -276,7 +276,7 @@ def test_dates_are_blamed_on_a_clock_or_the_certificate_and_not_on_the_ca_file(
 
 
 def test_where_the_nodes_certificate_is_valid_its_ca_is_named() -> None:
-    assert "its CA" in explain(0, 2 * HOUR, HOUR, HOUR)[0]
+    assert "the CA certificate" in explain(0, 2 * HOUR, HOUR, HOUR)[0]
 
 
 def test_a_name_that_the_certificate_lacks_is_not_blamed_on_the_ca_file() -> None:

@@ -29,10 +29,10 @@ def test_fractions_bytes_and_large_disks() -> None:
 @pytest.mark.parametrize(
     ("read", "text", "hint"),
     [
-        (parse_memory, "2", "write 2G"),
+        (parse_memory, "2", "use 2G"),
         (parse_memory, "2048B", "at least 32M"),
         (parse_disk_size, "20", "20G for GiB; use 20M for MiB"),
-        (parse_size, "1,5G", "write 1.5G"),
+        (parse_size, "1,5G", "use 1.5G"),
         (parse_size, "lots", "use 20G, 512M or 1.5G"),
         (parse_size, "", "use 20G"),
         (parse_size, "-2G", "use 20G"),

@@ -25,7 +25,7 @@ def problems(tmp_path: Path, text: str, **environ: str) -> list[str]:
     [
         (
             "api: {port: true}",
-            "node.yaml:1: api.port: true is a truth value; accepted: a whole number, at least 0 and "
+            "node.yaml:1: api.port: true is a boolean; accepted: a whole number, at least 0 and "
             "at most 65535",
         ),
         (
@@ -39,7 +39,7 @@ def problems(tmp_path: Path, text: str, **environ: str) -> list[str]:
         ),
         (
             "api:\n  port:",
-            "node.yaml:2: api.port: null is nothing; accepted: a whole number, at least 0 and at most 65535",
+            "node.yaml:2: api.port: null is empty; accepted: a whole number, at least 0 and at most 65535",
         ),
         (
             "api: {port: [1]}",

@@ -23,7 +23,7 @@ BROKEN: list[tuple[dict[str, Any], str, str]] = [
     ({"boot.retry.delay": 31}, "boot.retry.delay", "maximum delay"),
     ({"boot.retry.max_delay": 0.5}, "boot.retry.max_delay", "maximum delay"),
     ({"boot.health.deep_interval": 5}, "boot.health.deep_interval", "more often than shallow"),
-    ({"resources.min_disk_bytes": 1}, "resources.min_disk_bytes", "in all"),
+    ({"resources.min_disk_bytes": 1}, "resources.min_disk_bytes", "minimum disk size"),
     ({"network.ping_interval": 60}, "network.ping_interval", "before its next ping"),
     ({"network.idle_timeout": 5}, "network.idle_timeout", "before its next ping"),
     ({"network.max_connections": 8}, "network.max_connections", "total limit"),
@@ -59,7 +59,11 @@ BROKEN: list[tuple[dict[str, Any], str, str]] = [
     ),
     ({"dwcp.amst.directories": ("images",)}, "dwcp.amst.directories", "'images' is not an abs"),
     ({"dwcp.amst.directories": ("/srv/../etc",)}, "dwcp.amst.directories", "'/srv/../etc' is not"),
-    ({"dwcp.amst.streams_min": 9, "dwcp.amst.streams_max": 8}, "dwcp.amst.streams_min", "the most"),
+    (
+        {"dwcp.amst.streams_min": 9, "dwcp.amst.streams_max": 8},
+        "dwcp.amst.streams_min",
+        "exceeds the maximum",
+    ),
     ({"dwcp.amst.streams_start": 5, "dwcp.amst.streams_max": 4}, "dwcp.amst.streams_start", "1 to"),
     (
         {"dwcp.amst.window_bytes": 4 * 1024**2, "dwcp.amst.chunk_bytes": 2 * 1024**2},

@@ -95,15 +95,15 @@ GOOD = encode_identity(ONE, 1.0)
     [
         (b"", "empty or all zeros"),
         (bytes(200), "empty or all zeros"),
-        (GOOD[:40], "not JSON"),
-        (b"[" * 3000, "not JSON"),
+        (GOOD[:40], "invalid JSON"),
+        (b"[" * 3000, "invalid JSON"),
         (b"[1]", "not a JSON object"),
         (b"{}", "unsupported file format"),
         (GOOD.replace(b"1111-", b"1112-", 1), "checksum mismatch"),
         (GOOD.replace(b'"format": 1', b'"format": 2'), "unsupported file format"),
         (encode_identity(NodeId("my-host"), 1.0), "no valid node ID"),
         (GOOD + b" " * 5000, "larger than 4096 bytes"),
-        (b"\xff\xfe" + GOOD, "not JSON"),
+        (b"\xff\xfe" + GOOD, "invalid JSON"),
     ],
 )
 async def test_a_damaged_file_stops_the_boot_and_stays_as_it_is(

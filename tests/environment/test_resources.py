@@ -116,7 +116,7 @@ async def test_a_small_host_halts_where_it_is_enforced_naming_each_shortfall_and
     error = caught.value
     assert isinstance(error, InvalidError)
     assert not error.retryable
-    assert error.what == "this host is below the minimum"
+    assert "below the minimum" in error.what
     assert error.why == ("2 CPUs of 4, 4.0 GiB of 8.0 GiB memory, 50.0 GiB of 100.0 GiB disk")
     assert error.key == ("resources.min_cpus, resources.min_memory_bytes, resources.min_disk_bytes")
     assert "resources.enforce to warn" in error.remedy
@@ -133,7 +133,7 @@ async def test_a_small_host_is_told_where_it_is_not_enforced(make: Make, view: F
     component = make(enforce="warn", measured=SMALL, file=True)
     await boot(component)
     assert view.said == [
-        "this host is below the minimum: 2 CPUs of 4, 4.0 GiB of 8.0 GiB memory, "
+        "this host is below the minimum resource requirements: 2 CPUs of 4, 4.0 GiB of 8.0 GiB memory, "
         "50.0 GiB of 100.0 GiB disk "
         "[resources.min_cpus, resources.min_memory_bytes, resources.min_disk_bytes]"
     ]

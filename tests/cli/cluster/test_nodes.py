@@ -63,7 +63,7 @@ def test_nodes_are_shown_with_what_is_to_be_known_of_them(
     assert b.split()[1:10] == ["unknown", *["1", "of", "2"], *["1", "of", "2"], "4.0", "GiB"]
     assert "older release" in c
     assert cordoned == "a is cordoned: new disks"
-    assert unknown == (f"b is unknown: it last answered {format_time(1.7e9)}; seen by c, not by a")
+    assert unknown == (f"b is unknown: last seen {format_time(1.7e9)}; seen by c, not by a")
     assert taken.endswith("no peer sees it; VMs now running on other nodes: db (c), web (a)")
     assert doubtful.endswith("if it is off for good: novacron node remove e")
 
@@ -94,7 +94,7 @@ def test_a_time_to_come_is_the_next_one() -> None:
     now = time.time()
     for typed in ("00:00", "23:59", time.strftime("%H:%M", time.localtime(now))):
         assert now < parse_future_time(typed) <= now + 25 * 3600
-    with pytest.raises(argparse.ArgumentTypeError, match="is over"):
+    with pytest.raises(argparse.ArgumentTypeError, match="in the past"):
         parse_future_time("2020-01-31 08:12")
 
 
@@ -103,5 +103,5 @@ def test_who_removes_a_node_is_told_what_is_left_to_do(
 ) -> None:
     rest.by_path["/api/v1/cluster/nodes/c"] = (200, {"node_id": "c0", "name": "c", "vms": ["db"]})
     out = run("node", "remove", "c", *at(node))[1]
-    assert out.startswith("c is removed\nVMs that have not failed over: db\n")
+    assert out.startswith("Removed node c\nVMs that have not failed over: db\n")
     assert "novacron certificate revoke c0" in out

@@ -205,7 +205,7 @@ def test_a_value_that_postgresql_cannot_keep_is_refused_and_nothing_changes(
     copy = ("database", "copy", "--from", "sqlite:", "--to", "postgresql", "--force")
     shown = made.run(*copy, fails=1)
     assert "node_registration" in shown
-    assert "does not fit" in shown
+    assert "rejected a row" in shown
     change(
         made.path,
         "DELETE FROM node_registration",
@@ -324,14 +324,14 @@ def test_verify_names_everything_that_was_changed_by_hand(made: Shared) -> None:
     assert "unexpected column notes.x" in found
     assert "index fast" in found
     assert "column node_heartbeat.more" in found
-    assert "no key of node_registration" in found
+    assert "lacks key of node_registration" in found
     assert "constraint fit of node_registration is not valid" in found
 
 
 def test_verify_finds_a_broken_seal(made: Shared) -> None:
     made.sql("UPDATE cluster_identity SET authority = 'x' || authority")
     (found,) = made.json("database", "verify", fails=1)["findings"]
-    assert "seal" in found["what"]
+    assert "checksum" in found["what"]
     assert made.json("database", "status", fails=1)["state"] == "unusable"
 
 
@@ -350,7 +350,7 @@ def test_verify_finds_a_damaged_index_with_amcheck(made: Shared) -> None:
     file.write_bytes(data)
     made.server.start()
     found = "\n".join(f["what"] for f in made.json("database", "verify", fails=1)["findings"])
-    assert "node_registration_pkey is damaged" in found
+    assert "node_registration_pkey is corrupt" in found
 
 
 @pytest.mark.slow

@@ -317,7 +317,7 @@ def test_a_restoration_where_nothing_is_needs_no_yes(node: Booted, tmp_path: Pat
 
 def test_nothing_is_migrated_where_nothing_is_pending(node: Booted) -> None:
     assert node.json("database", "migrate", "--dry-run") == {"pending": [], "migrated": False}
-    assert "newest" in node.run("database", "migrate")
+    assert "up to date" in node.run("database", "migrate")
     assert "database.migrate" not in node.actions()
 
 

@@ -53,7 +53,7 @@ def test_the_last_decisions_are_shown() -> None:
 
 def test_nothing_but_zeros_has_no_ratio_and_nothing_at_all_no_table() -> None:
     zeros = format_encoding(CodingReport(zero=Coded(1, MIB, 0)).as_json())
-    assert "in all    1       1.0 MiB  0 B          -" in zeros
+    assert "total     1       1.0 MiB  0 B          -" in zeros
     assert format_encoding(EMPTY_REPORT.as_json()) == "encoding: no data yet"
 
 

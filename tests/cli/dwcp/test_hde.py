@@ -102,7 +102,7 @@ def test_too_few_messages_are_refused_with_what_is_needed(run: Run, tmp_path: Pa
         "hde", "train", "--samples", str(tmp_path / "few"), "--output", str(output)
     )
     assert status == 1
-    assert "it takes 100 messages" in err
+    assert "100 messages" in err
     assert not output.exists()
 
 

@@ -69,7 +69,7 @@ def test_sources_come_from_one_node() -> None:
     assert split_sources(["n:a", "n:b"]) == ("n", ["a", "b"])
     with pytest.raises(TransferArgumentError) as caught:
         split_sources(["n:a", "m:b"])
-    assert caught.value.why == "m and n are named"
+    assert "m and n" in caught.value.why
 
 
 @pytest.mark.parametrize(

@@ -145,7 +145,7 @@ def test_a_limit_is_bytes_a_second(run: Run, node: DataDirectory, rest: Answers)
     path = "/api/v1/transfers/ab54/limit"
     rest.by_path[path] = (200, transfer_view(ONE, limit_bps=100_000_000))
     status, out, _ = run("transfers", "limit", "ab54", "800Mbit", *at(node))
-    assert (status, out) == (0, f"{ONE} moving, at most 95.4 MiB/s\n")
+    assert (status, out) == (0, f"{ONE} moving, limited to 95.4 MiB/s\n")
     run("transfers", "limit", "ab54", "none", *at(node))
     assert rest.posted == [(path, {"limit_bps": 100_000_000}), (path, {"limit_bps": 0})]
 
@@ -170,7 +170,7 @@ def test_dwcp_says_wanted_got_and_why_and_lists_links_and_streams(
     }
     rest.by_path["/api/v1/dwcp"] = (200, answer)
     _, out, _ = run("dwcp", *at(node))
-    assert "rdma        auto    off  there is no RDMA device" in out.splitlines()
+    assert "rdma        auto        off     there is no RDMA device" in out.splitlines()
     assert out.endswith("\nno links to other nodes\n")
     stream = {"id": 1, "state": "open", "mover": "tcp", "rtt_us": 1500, "total_retrans": 3}
     answer["links"] = [

@@ -264,7 +264,7 @@ def test_an_endless_answer_is_cut_off(
 ) -> None:
     monkeypatch.setattr("novacron.cli.client.MAX_RESPONSE_BYTES", 10)
     rest.by_path["/api/v1/status"] = (200, {"long": "x" * 100})
-    assert "longer than 10 bytes" in fails(run, *at(node))
+    assert "exceeds 10 bytes" in fails(run, *at(node))
 
 
 def test_a_silent_node_is_given_up_on(

@@ -67,7 +67,7 @@ def test_a_token_is_judged_by_its_role_and_its_resources(node: Booted) -> None:
     ("arguments", "why"),
     [
         (["fly.away", "--role", "admin"], "unknown action"),
-        (["status.read", "--token", "0123456789abcdef"], "token 0123456789abcdef not found"),
+        (["status.read", "--token", "0123456789abcdef"], "'0123456789abcdef' not found"),
         (["transfer.start", "--role", "admin", "--resource", "acme"], "invalid resource"),
     ],
 )

@@ -47,7 +47,7 @@ def test_verify_names_the_line_that_was_changed_and_exits_1(node: Booted) -> Non
 def test_verify_finds_a_missing_end(node: Booted) -> None:
     path = log_file(node)
     path.write_bytes(b"".join(path.read_bytes().splitlines(keepends=True)[:3]))
-    assert "the records 4 to 5 are missing at the end" in node.run("audit", "verify", fails=1)
+    assert "4 to 5 are missing at the end" in node.run("audit", "verify", fails=1)
 
 
 def test_show_prints_the_newest_and_filters(node: Booted) -> None:

@@ -112,12 +112,12 @@ def test_a_copy_is_held_against_the_one_node_of_a_list_or_the_one_that_is_named(
     node: Booted, listed: Callable[..., str]
 ) -> None:
     copy = ("audit", "verify", "--path", str(node.directory.audit))
-    assert "1 anchor fits" in node.run(*copy, "--anchors", listed(anchor(node, 5)))
+    assert "1 anchor matches" in node.run(*copy, "--anchors", listed(anchor(node, 5)))
     other = anchor(node, 2, node_id=OTHER_ID, hash="f" * 64)
     file = listed(anchor(node, 5), other)
     refused = node.run(*copy, "--anchors", file, fails=1)
     assert "add --node ID" in refused
-    assert "1 anchor fits" in node.run(*copy, "--anchors", file, "--node", NODE_ID)
+    assert "1 anchor matches" in node.run(*copy, "--anchors", file, "--node", NODE_ID)
     assert "record 2" in node.run(*copy, "--anchors", file, "--node", OTHER_ID, fails=1)
     assert "add --node ID" in node.run(*copy, "--anchors", fails=1)
 

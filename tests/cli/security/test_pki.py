@@ -43,7 +43,7 @@ def test_an_authority_is_made_once_and_the_first_boot_goes_on_with_it(
     assert (again["made"], again["authority"]) == (False, first["authority"])
     status, _, said = run(capsys, *init, "--name", "bonn")
     assert status == 1
-    assert "it is called berlin" in said
+    assert "named berlin" in said
     booted = Booted(root, capsys)
     assert booted.security.certificates.authority_hashes() == (first["authority"],)
     assert booted.json("pki", "show")["authority"] == first["authority"]

@@ -29,7 +29,7 @@ def test_a_file_becomes_an_image_of_its_name(
     status, out, err = run("image", "import", str(file), "--sha256", "AB" * 32, *at(node))
     assert (status, err) == (0, "")
     assert out.startswith(
-        "debian-12 is there, 2.0 GiB; `novacron vm create NAME --image debian-12`"
+        "imported debian-12 (2.0 GiB); use it with `novacron vm create NAME --image debian-12`"
     )
     query = {"sha256": "ab" * 32, "name": "debian-12", "file": file.name, "size": "2800000"}
     assert rest.uploaded == [(UPLOAD, query, file.read_bytes())]
@@ -97,7 +97,7 @@ def test_images_are_listed_and_deleted(run: Run, node: DataDirectory, rest: Answ
     in_use = {"detail": "cannot delete debian-12: web uses it"}
     rest.by_path["/api/v1/images/debian-12"] = (409, in_use)
     status, out, err = run("image", "rm", "debian-12", "old", *at(node))
-    assert (status, out) == (1, "old is deleted\n")
+    assert (status, out) == (1, "deleted image old\n")
     assert "web uses it" in err
 
 
@@ -133,7 +133,7 @@ def test_a_machine_is_written_to_a_file_that_is_whole_or_not_there(
     folder = tmp_path / "out"
     folder.mkdir()
     status, out, _ = run("vm", "export", "web", str(folder), *at(node))
-    assert (status, out) == (0, f"web is in {folder}/web.tar, 500 KiB\n")
+    assert (status, out) == (0, f"exported web to {folder}/web.tar (500 KiB)\n")
     assert (folder / "web.tar").read_bytes() == content
     status, _, err = run("vm", "export", "web", str(folder / "web.tar"), *at(node))
     assert status == 1

@@ -41,10 +41,10 @@ def test_published_ports_are_read_as_docker_writes_them(text: str, ports: object
 @pytest.mark.parametrize(
     ("text", "hint"),
     [
-        ("80", "write 80:80 for the same port on both sides"),
+        ("80", "80:80 for the same port"),
         ("", "HOST:GUEST"),
         ("8080-80", "HOST:GUEST"),
-        ("8080:80000", "80000 is no port"),
+        ("8080:80000", "80000 is not in the range"),
         ("8080:80/sctp", "/tcp or /udp"),
         ("web.example.org:8080:80", "not an IP address"),
     ],

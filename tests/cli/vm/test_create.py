@@ -40,7 +40,7 @@ def test_the_line_of_the_guide_works_as_typed(
     )
     status, out, err = run(*line.split(), *at(node))
     assert (status, err) == (0, "")
-    assert out == "web runs at 127.0.0.1:8080 -> 80; `novacron vm console web` shows it\n"
+    assert out == "web is running at 127.0.0.1:8080 -> 80; connect with `novacron vm console web`\n"
     assert posted(rest) == {
         "name": "web",
         "image": "debian-12",
@@ -119,7 +119,7 @@ def test_an_installation_gets_a_disk_and_an_image_may_be_named(
     ends(rest, VMS)
     rest.by_path[f"{VMS}/web"] = (200, vm_view(display="vnc"))
     _, out, _ = run("vm", "create", "box", "--iso", "debian-12-netinst", *at(node))
-    assert out == "web runs; `novacron vm screen web` shows it\n"
+    assert out == "web is running; connect with `novacron vm screen web`\n"
     body = posted(rest)
     assert (body["iso"], body["disk_bytes"]) == ("debian-12-netinst", 20 * 1024**3)
     rest.posted.clear()
@@ -211,10 +211,10 @@ def test_a_clone_and_a_new_name(run: Run, node: DataDirectory, rest: Answers) ->
     rest.by_path[f"{VMS}/web-2"] = (200, vm_view("web-2"))
     line = ["vm", "clone", "web", "web-2", "--snapshot", "before", "--start"]
     status, out, _ = run(*line, *at(node))
-    assert (status, out) == (0, "web-2 runs; `novacron vm console web-2` shows it\n")
+    assert (status, out) == (0, "web-2 is running; connect with `novacron vm console web-2`\n")
     assert rest.posted[0][1] == {"name": "web-2", "snapshot": "before", "start": True}
     rest.by_path[f"{VMS}/web"] = (200, vm_view("old") | {"restart_needed": False})
-    assert run("vm", "rename", "web", "old", *at(node)) == (0, "web is now old\n", "")
+    assert run("vm", "rename", "web", "old", *at(node)) == (0, "renamed web to old\n", "")
     assert rest.patched == [(f"{VMS}/web", {"name": "old"})]
 
 

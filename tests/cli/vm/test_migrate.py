@@ -99,11 +99,11 @@ def test_a_range_and_a_promise(run: Run, node: DataDirectory, rest: Answers) -> 
     rest.by_path[PLAN] = (200, plan(**told))
     out = run("vm", "migrate", "web", "--to", "b", "--by", "18:00", "--dry-run", *at(node))[1]
     assert "in 8 to 11 s," in out
-    assert "promised   yes" in out
+    assert "guaranteed yes" in out
     came = told | {"early_seconds": -2.0, "floor_bps": MIB, "rate_bps": 2 * MIB}
     said = format_migration(
         {"subject": "web", "result": {"node": "b", "seconds": 14, "promise": came}}
     )
     assert said.endswith(
-        "promised in 8 to 11 s; 2.0 s AFTER its deadline; 2.0 MiB/s, with a floor of 1.0 MiB/s"
+        "guaranteed in 8 to 11 s; 2.0 s AFTER the deadline; 2.0 MiB/s, with a floor of 1.0 MiB/s"
     )

@@ -45,7 +45,7 @@ def test_a_dry_run_shows_all_nodes_and_what_decided(
     status, out, _ = run("vm", "place", "db", "--dry-run", *at(node))
     assert status == 0
     assert [line.rstrip() for line in out.splitlines()] == [
-        "NODE    FULL  AWAY       TO FETCH  WHY NOT",
+        "NODE    LOAD  LATENCY     TO FETCH  WHY NOT",
         "node-a  75%   same node  nothing   -",
         "node-b  150%  2 ms       1.0 GiB   -",
         "node-d  25%   unknown    nothing   -",
@@ -97,7 +97,7 @@ def test_a_machine_moves_only_if_another_node_is_better(
     rest.by_path[f"{VMS}/db"] = (200, vm_view("db", node="node-a"))
     ends(rest, f"{VMS}/db/migrate", subject="db", result={"node": "node-b", "seconds": 2.0})
     status, out, _ = run("vm", "place", "db", *at(node))
-    assert (status, out) == (0, "db is on node-b, after 2.0 s\n")
+    assert (status, out) == (0, "migrated db to node-b in 2.0 s\n")
     assert rest.posted == [(f"{VMS}/db/migrate", {"to": "id-node-b"})]
 
 
@@ -140,5 +140,5 @@ def test_each_move_is_shown_with_its_gain_and_cost(
 def test_what_has_moved_is_said(run: Run, node: DataDirectory, rest: Answers) -> None:
     ends(rest, REBALANCE, result={"moves": [MOVE], "refused": []})
     status, out, _ = run("rebalance", "--even", *at(node))
-    assert (status, out) == (0, "web is on node-b\n")
+    assert (status, out) == (0, "web migrated to node-b\n")
     assert rest.posted == [(REBALANCE, {"even": True})]

@@ -120,7 +120,7 @@ def test_a_name_that_is_none_is_answered_by_the_node(
 @pytest.mark.parametrize(
     ("line", "path", "body", "said"),
     [
-        ("start web", "web/start", None, "web runs"),
+        ("start web", "web/start", None, "web is running"),
         ("stop web --force", "web/stop", {"force": True}, "web is stopped"),
         ("stop web -t 5m", "web/stop", {"force": False, "timeout": 300.0}, "web is stopped"),
         ("restart web", "web/restart", {"force": False}, "web was restarted"),
@@ -155,10 +155,10 @@ def test_what_is_started_and_said(
 @pytest.mark.parametrize(
     ("line", "path", "said"),
     [
-        ("delete web", "web?force=false", "web is deleted"),
-        ("rm -f web", "web?force=true", "web is deleted"),
+        ("delete web", "web?force=false", "web was deleted"),
+        ("rm -f web", "web?force=true", "web was deleted"),
         ("snapshots web --delete old", "web/snapshots/old", "deleted snapshot old of web"),
-        ("disk remove web data", "web/disks/data", "web has no disk data any more"),
+        ("disk remove web data", "web/disks/data", "removed disk data from web"),
     ],
 )
 def test_what_is_deleted_and_said(
@@ -191,7 +191,7 @@ def test_a_disk_grows_to_or_by_a_size(run: Run, node: DataDirectory, rest: Answe
     ends(rest, f"{VMS}/web/disks/root")
     for size in ("40G", "+20G"):
         status, out, _ = run("vm", "disk", "resize", "web", "root", size, *at(node))
-        assert (status, out) == (0, "root of web is larger\n")
+        assert (status, out) == (0, "resized disk root of web\n")
     bodies = [body for _, body in rest.patched]
     assert bodies == [{"size_bytes": 40 * 1024**3}, {"grow_bytes": 20 * 1024**3}]
 

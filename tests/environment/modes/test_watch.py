@@ -162,7 +162,7 @@ async def test_a_forced_mode_stays_and_tells_what_there_would_be(make: Make) -> 
         observe(environment, NEAR)
         found = environment.mode
     assert (found.name, found.forced, found.measured) == ("internet", True, True)
-    assert "without it: datacenter" in found.why
+    assert "otherwise datacenter" in found.why
 
 
 async def test_the_figures_of_paths_are_bounded_and_go_with_the_path(
