@@ -73,7 +73,7 @@ async def opened(**options: Any) -> AsyncIterator[tuple[V1Link, Peer]]:
         "max_chunk_bytes": CHUNK,
         "send_window": 4 * CHUNK,
         "receive_window": 4 * CHUNK,
-        "patience": 60.0,
+        "stall_seconds": 60.0,
     } | options
     with trio.fail_after(120):
         async with trio.open_nursery() as nursery:
