@@ -347,7 +347,7 @@ def test_an_authority_is_founded_on_a_key_in_a_module(
 
 def test_every_kind_of_failure_has_a_message() -> None:
     source = key_module._PROGRAM.read_text() + Path(key_module.__file__).read_text()
-    kinds = re.findall(r'(?:Refusal\(|"failed": |kind = | else )"([a-z-]+)"', source)
+    kinds = re.findall(r'(?:RequestError\(|"failed": |kind = | else )"([a-z-]+)"', source)
     assert len(set(kinds)) > 20
     for kind in kinds:
         error = pkcs11_failures.error_from_response(
