@@ -1,8 +1,8 @@
 """The ``novacron`` command line: parses arguments, calls the API and prints the response.
 
-To add a command, name its module in :data:`COMMANDS`; ``storage/pool.py`` is a short example.
-``actions`` builds its parser, ``client`` calls an operation of :mod:`novacron.api.operations`,
-and ``output`` prints the response.
+To add a command, list it in ``parser.COMMANDS`` and ``manual.COMMAND_GROUPS``; ``storage/pool.py``
+is a short example. ``actions`` builds its parser, ``client`` calls an operation of
+:mod:`novacron.api.operations`, and ``output`` prints the response.
 
 Only the module of the command that was asked for is imported: ``novacron version`` must not pay
 for what ``novacron audit`` needs.
@@ -23,67 +23,9 @@ from novacron.standard_streams import ignore_stderr_failures, open_missing, run_
 if TYPE_CHECKING:
     import argparse
 
-COMMANDS = {
-    "boot": "node.process",
-    "stop": "node.process",
-    "reload": "node.process",
-    "logs": "node.logs",
-    "status": "node.status",
-    "components": "node.status",
-    "health": "node.status",
-    "doctor": "node.doctor",
-    "alerts": "node.alerts",
-    "environment": "node.status",
-    "peers": "node.status",
-    "nodes": "cluster.nodes",
-    "version": "node.status",
-    "send": "dwcp.send",
-    "receive": "dwcp.send",
-    "transfers": "dwcp.transfers",
-    "links": "dwcp.links",
-    "dwcp": "dwcp.status",
-    "hde": "dwcp.hde",
-    "mode": "dwcp.mode",
-    "cluster": "cluster.state",
-    "config": "node.config",
-    "join": "cluster.join",
-    "identity": "node.identity",
-    "pki": "security.pki",
-    "token": "security.token",
-    "keys": "security.keys",
-    "certificate": "security.certificate",
-    "audit": "security.audit",
-    "database": "database.commands",
-    "access": "security.access",
-    "vm": "vm",
-    "image": "storage.image",
-    "task": "node.task",
-    "pool": "storage.pool",
-    "replica": "storage.replica",
-    "trash": "storage.trash",
-    "node": "cluster.capacity",
-    "rebalance": "cluster.rebalance",
-    "events": "node.events",
-    "context": "context",
-    "support": "support",
-    "ml": "node.ml",
-    "help": "help",
-    "proto": "help",
-    "completion": "completion",
-}
-"""Maps each command to the module whose ``register(subparsers)`` adds it."""
-
 DEFAULT_ACTIONS = {
-    "context": "list",
-    "alerts": "list",
-    "transfers": "list",
-    "vm": "list",
-    "image": "list",
-    "task": "list",
-    "pool": "list",
-    "ml": "list",
-    "replica": "list",
-    "trash": "list",
+    **dict.fromkeys(("vm", "image", "task", "pool", "replica", "trash"), "list"),
+    **dict.fromkeys(("context", "alerts", "transfers", "ml"), "list"),
     "node": "capacity",
     "cluster": "status",
 }
@@ -124,8 +66,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         except SystemExit:  # argparse has printed its message already.
             return exits.USAGE
     if arguments[:1] == ["help"]:
-        # Leading options are irrelevant to help.
-        arguments = [*(one for one in arguments[1:] if not one.startswith("-")), "--help"]
+        words = [one for one in arguments[1:] if not one.startswith("-")]
+        arguments = ["help", *words] if words in (["all"], ["options"]) else [*words, "--help"]
     if arguments[:1] == ["boot"] and not _inspects_boot(arguments):
         # The node parses its own options.
         return exec_node([*leading, *arguments[1:]])

@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Callable, Mapping, Sequence
 
 from novacron.cli.client import add_node_options
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.manual import manual
 from novacron.cli.stored import Subparsers
 from novacron.config.options import add_configuration_options
 
@@ -42,7 +42,6 @@ def add_node_action(
         name,
         help=help,
         description=description,
-        formatter_class=Formatter,
         epilog=manual(examples=examples, files=files, exit_codes=exit_codes),
     )
     parser.set_defaults(run=run)
@@ -67,7 +66,7 @@ def add_client_options(parser: argparse.ArgumentParser, *, forwardable: bool = T
             "--node",
             dest="at_node",
             metavar="NODE",
-            help="run on this cluster node (name or id)",
+            help="send the request to this node (name or id)",
         )
     add_node_options(parser)
     add_configuration_options(parser)

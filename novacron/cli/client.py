@@ -51,13 +51,13 @@ _OUTCOME_HINTS = (
 
 def add_node_options(parser: argparse.ArgumentParser) -> None:
     """Add the options for the node's address and credentials, and ``--json``."""
-    group = add_address_options(parser)
-    group.add_argument("--json", action="store_true", help="print the response as JSON")
+    add_address_options(parser)
+    parser.add_argument("--json", action="store_true", help="print the result as JSON")
 
 
-def add_address_options(parser: argparse.ArgumentParser) -> argparse._ArgumentGroup:
+def add_address_options(parser: argparse.ArgumentParser) -> None:
     """Add the options for the node's address and credentials."""
-    group = parser.add_argument_group("node")
+    group = parser.add_argument_group("connection")
     group.add_argument(
         "--context",
         metavar="CONTEXT",
@@ -78,7 +78,6 @@ def add_address_options(parser: argparse.ArgumentParser) -> argparse._ArgumentGr
         metavar="FILE",
         help="CA certificate (PEM) to verify the node with (default: pki/ca.pem)",
     )
-    return group
 
 
 class NodeClient(Endpoint):

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.manual import command_list, manual
 from novacron.cli.stored import Subparsers
 
 if TYPE_CHECKING:
@@ -55,7 +55,6 @@ def register(subparsers: Subparsers) -> None:
         "completion",
         help="Print a shell completion script",
         description="Print a shell script that completes novacron's commands and options and, while the node is\nrunning, the names of VMs, images, pools, transfers and tasks.",
-        formatter_class=Formatter,
         epilog=manual(
             examples=[
                 ('eval "$(novacron completion bash)"', "in ~/.bashrc"),
@@ -106,7 +105,10 @@ def parser_for(typed: list[str]) -> argparse.ArgumentParser:
         return parser()
     if typed[:1] == ["help"]:
         os.environ["_ARGCOMPLETE"] = "2"
-        typed = typed[1:]
+        found = build_parser(typed[1:])
+        for topic in ("all", "options"):
+            command_list(found).add_parser(topic)
+        return found
     return build_parser(typed)
 
 

@@ -38,7 +38,7 @@ def register(subparsers: Subparsers) -> None:
         list_contexts,
         "List contexts",
         "List contexts and mark the current one.",
-        [("novacron context list", "a table")],
+        [("novacron context list", "")],
     )
     listing.add_argument("--json", action="store_true", help="print the list as JSON")
     adding = add_node_action(

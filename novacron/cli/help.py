@@ -6,23 +6,34 @@ import argparse
 from pathlib import Path
 
 from novacron.cli.actions import add_node_action
+from novacron.cli.manual import (
+    Rows,
+    command_groups,
+    epilog_sections,
+    fill,
+    format_section,
+    subcommands,
+)
+from novacron.cli.parser import build_parser
+from novacron.cli.reference import COMMON_OPTIONS_NOTE, common_options
 from novacron.cli.stored import Subparsers
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``help`` and ``proto``. :func:`novacron.cli.main` rewrites ``help`` to ``--help``."""
+    """Add ``help`` and ``proto``. :func:`novacron.cli.main` rewrites ``help COMMAND``."""
     parser = add_node_action(
         subparsers,
         "help",
-        None,
+        print_topic,
         "Show help for a command",
-        "Show help for a command, the same as its --help.",
+        "Show help for a command, the same as its --help, or for a topic.",
         [
-            ("novacron help", "list all commands"),
-            ("novacron help vm create", "show help for one command"),
+            ("novacron help vm create", ""),
+            ("novacron help all", "every command and action, with its summary"),
+            ("novacron help options", "common options, environment, files and exit codes"),
         ],
     )
-    parser.add_argument("words", nargs="*", metavar="COMMAND", help="command and action")
+    parser.add_argument("words", nargs="*", metavar="COMMAND", help="command and action, or topic")
     add_node_action(
         subparsers,
         "proto",
@@ -31,6 +42,30 @@ def register(subparsers: Subparsers) -> None:
         "Print the .proto file of this release's gRPC API. No running node is needed.",
         [("novacron proto > novacron.proto", "for protoc")],
     )
+
+
+def print_topic(args: argparse.Namespace) -> int:
+    root = build_parser()
+    if args.words == ["all"]:
+        groups = command_groups(root).items()
+        blocks = [format_section(title, _with_actions(root, rows)) for title, rows in groups]
+    else:
+        sections = common_options() | epilog_sections(root)
+        blocks = [format_section(*one) for one in sections.items() if one[0] != "examples"]
+        blocks.insert(0, fill(COMMON_OPTIONS_NOTE))
+    print("\n\n".join(blocks))
+    return 0
+
+
+def _with_actions(parser: argparse.ArgumentParser, commands: Rows) -> Rows:
+    """Return *commands* of *parser*, each followed by its actions."""
+    found = []
+    for name, summary in commands:
+        child = subcommands(parser)[name]
+        found.append((child.prog.removeprefix("novacron "), summary))
+        for actions in command_groups(child).values():
+            found += _with_actions(child, actions)
+    return found
 
 
 def print_proto(args: argparse.Namespace) -> int:

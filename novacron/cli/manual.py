@@ -1,15 +1,49 @@
-"""Help formatting, usage errors, and the help sections that argparse lacks."""
+"""Lays out ``--help`` and usage errors, and builds the help sections that argparse lacks."""
 
 from __future__ import annotations
 
 import argparse
+import re
 import shutil
 import textwrap
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NoReturn
 
 from novacron import locales
 from novacron.config.errors import closest_match
+
+Rows = list[tuple[str, str]]
+
+COMMAND_GROUPS = {
+    "novacron": {
+        "VMs and storage": ("vm image task events", "pool replica trash"),
+        "Cluster": ("cluster nodes node", "rebalance context peers join identity"),
+        "This node": (
+            "status doctor logs config boot stop",
+            "reload health alerts components environment database",
+        ),
+        "File transfers and links": ("send receive", "transfers links mode dwcp hde ml"),
+        "Security": ("token audit", "access certificate pki keys"),
+        "Other": ("", "help version completion support proto"),
+    },
+    "novacron vm": {
+        "Lifecycle": (
+            "list show create start stop restart edit delete",
+            "pause resume clone rename",
+        ),
+        "Guest access": ("console ssh exec", "screen port"),
+        "Snapshots and disks": ("snapshot restore disk", "snapshots export import"),
+        "Migration and recovery": ("migrate", "place recover release-name"),
+    },
+    "novacron cluster": {
+        "Membership": ("status init add join", ""),
+        "Backup and recovery": ("backup restore recover", ""),
+    },
+}
+"""The headings of long command lists, each with the commands to describe and those only to name."""
+
+COMMON_GROUPS = ("connection", "configuration")
+"""Titles of the option groups that most commands have; they are documented once."""
 
 EXIT_CODES = {
     "0": "success",
@@ -18,48 +52,56 @@ EXIT_CODES = {
     "78": "invalid configuration",
 }
 
-ENVIRONMENT = {
-    "NOVACRON_<SECTION>__<KEY>": "sets a configuration key, e.g. NOVACRON_API__PORT",
-    "NOVACRON_CONFIG": "the configuration file, unless --config is given",
-    "NOVACRON_DATA_DIR": "the node's data directory (system.data_dir)",
+GENERAL_SECTIONS: dict[str, Any] = {
+    "files": {
+        "DATA_DIR/run/node.json": "addresses of the running node",
+        "DATA_DIR/secrets/admin.token": "API token, unless --token-file is given",
+        "DATA_DIR/pki/ca.pem": "trusted CA, unless --ca-file is given",
+        "DATA_DIR/log/novacron.log": "the node's log, JSON lines",
+        "DATA_DIR/lock": "locked by the node; contains its pid",
+    },
+    "environment": {
+        "NOVACRON_<SECTION>__<KEY>": "sets a configuration key, e.g. NOVACRON_API__PORT",
+        "NOVACRON_CONFIG": "the configuration file, unless --config is given",
+        "NOVACRON_CONTEXT": "the context, unless --context is given",
+        "NOVACRON_DATA_DIR": "the node's data directory (system.data_dir)",
+    },
 }
 
 _PATH_METAVARS = ("FILE", "PATH", "DIR", "BACKUP", "REFERENCE", "OPTION", "KEY=VALUE")
 """Metavar parts of arguments that may be file names, which are bytes rather than text."""
 
 _MAX_HELP_COLUMNS = 96
+_MAX_NAME_COLUMNS = 25
 
-
-class Formatter(argparse.HelpFormatter):
-    """A help formatter that fits the terminal and preserves the blocks of :func:`manual`."""
-
-    def __init__(self, prog: str) -> None:
-        width = min(shutil.get_terminal_size().columns, _MAX_HELP_COLUMNS + 2) - 2
-        super().__init__(prog, max_help_position=28, width=width)
-
-    def _fill_text(self, text: str, width: int, indent: str) -> str:
-        return "\n\n".join(
-            "\n".join(self._wrap_row(row, width) for row in block.splitlines())
-            if "\n " in block
-            else textwrap.fill(block, width, initial_indent=indent, subsequent_indent=indent)
-            for block in text.split("\n\n")
-        )
-
-    def _wrap_row(self, row: str, width: int) -> str:
-        """Wrap a row of a help block, aligning continuation lines with its description."""
-        if len(row) <= width:
-            return row
-        text = row.rfind("  ") + 2  # Where the description starts, if the row has a name.
-        if text > width // 2 or not row.startswith(" "):
-            return row
-        wrapped = textwrap.wrap(
-            row, width, subsequent_indent=" " * text, break_long_words=False, break_on_hyphens=False
-        )
-        return "\n".join(wrapped)
+_ROOT_FOOTER = """\
+See `novacron help COMMAND` for one command, `novacron help all` for all, and
+`novacron help options` for common options, environment, files and exit codes.
+"""
 
 
 class Parser(argparse.ArgumentParser):
-    """An argument parser that reports errors briefly, without usage, and suggests corrections."""
+    """An argument parser with brief help and errors, which suggests corrections."""
+
+    def format_help(self) -> str:
+        """Return the help, without what ``novacron help options`` says about all commands."""
+        blocks = [fill(synopsis(self), "usage: ", 7), fill(self.description or "")]
+        blocks += _command_blocks(self)
+        if self.prog == "novacron":
+            return "\n\n".join([*blocks, _ROOT_FOOTER])
+        arguments, options, *groups = self._action_groups
+        for group in (arguments, *groups, options):
+            own = [one for one in own_actions(self) if one in group._group_actions]
+            title = "arguments" if group is arguments else group.title
+            blocks.append(format_section(title, option_rows(self, own)))
+        blocks += [format_section(*section) for section in epilog_sections(self).items()]
+        if actions := command_list(self):
+            name = self.prog.replace(" ", " help ", 1)
+            blocks.append(f"See `{name} {actions.metavar}` and `novacron help options`.\n")
+        else:
+            topics = "".join(f"{one.title}, " for one in groups if one.title in COMMON_GROUPS)
+            blocks.append(f"More in `novacron help options`: {topics}exit codes.\n")
+        return "\n\n".join(filter(None, blocks))
 
     def error(self, message: str) -> NoReturn:
         self._fail_usage(message, f"see `{self.prog} --help`")
@@ -130,22 +172,135 @@ def manual(
     environment: Mapping[str, str] | None = None,
     exit_codes: Mapping[str, str] | None = None,
 ) -> str:
-    """Build the help epilog: examples, files, environment and exit codes.
+    """Build a parser's epilog. An example that explains itself has the meaning ``""``.
 
-    The last two extend the common defaults; a value of ``""`` removes an entry.
+    *exit_codes* extend the general ones, and ``""`` removes one. The epilog lists them all, as the
+    command's contract; its help shows only those that differ.
     """
-    parts = []
-    if examples:
-        rows = [f"  {command}\n      {meaning}" for command, meaning in examples]
-        parts.append("examples:\n" + "\n".join(rows))
-    if files:
-        parts.append("files:\n" + _format_rows(files))
-    parts.append("environment:\n" + _format_rows({**ENVIRONMENT, **(environment or {})}))
-    parts.append("exit codes:\n" + _format_rows({**EXIT_CODES, **(exit_codes or {})}))
-    return "\n\n".join(parts)
+    codes = {code: text for code, text in {**EXIT_CODES, **(exit_codes or {})}.items() if text}
+    sections = (
+        ("examples", "\n    ", examples),
+        ("files", "    ", (files or {}).items()),
+        ("environment", "    ", (environment or {}).items()),
+        ("exit codes", "    ", codes.items()),
+    )
+    return "\n\n".join(
+        f"{title}:" + "".join(f"\n  {name}{gap}{text}" for name, text in rows)
+        for title, gap, rows in sections
+        if rows
+    )
 
 
-def _format_rows(entries: Mapping[str, str]) -> str:
-    shown = {name: text for name, text in entries.items() if text}
-    width = max(map(len, shown), default=0)
-    return "\n".join(f"  {name:<{width}}  {text}" for name, text in shown.items())
+def epilog_sections(parser: argparse.ArgumentParser) -> dict[str, Rows]:
+    """Return the rows of :func:`manual` by title; only the root has the general exit codes."""
+    general = EXIT_CODES.items() if " " in parser.prog else ()
+    sections = {}
+    for block in (parser.epilog or "").split("\n\n"):
+        rows = re.findall(r"\n  (\S.*?)\n?    (.*)", block)
+        if own := [row for row in rows if row not in general]:
+            sections[block.partition(":")[0]] = own
+    return sections
+
+
+def command_list(parser: argparse.ArgumentParser) -> Any:
+    """Return the argparse action that holds the subcommands of *parser*, or None."""
+    return next((one for one in parser._actions if one.nargs == argparse.PARSER), None)
+
+
+def subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+    return dict(action.choices) if (action := command_list(parser)) else {}
+
+
+def command_groups(parser: argparse.ArgumentParser) -> dict[str, Rows]:
+    """Return the names and summaries of the subcommands of *parser*, by heading."""
+    if not (action := command_list(parser)):
+        return {}
+    summaries = {one.dest: one.help for one in action._choices_actions}
+    groups = COMMAND_GROUPS.get(parser.prog, {"actions": summaries})
+    return {
+        title: [(name, summaries[name]) for name in " ".join(names).split()]
+        for title, names in groups.items()
+    }
+
+
+def _command_blocks(parser: argparse.ArgumentParser) -> Iterator[str]:
+    brief = {
+        title: names[1].split() for title, names in COMMAND_GROUPS.get(parser.prog, {}).items()
+    }
+    for title, rows in command_groups(parser).items():
+        names = brief.get(title, [])
+        described = [row for row in rows if row[0] not in names]
+        if not described:
+            yield fill(f"{title}: {', '.join(names)}")
+        else:
+            more = [("(more)", ", ".join(names))] if names else []
+            yield format_section(title, described + more, min_name_columns=8)
+
+
+def own_actions(parser: argparse.ArgumentParser) -> list[argparse.Action]:
+    """Return the documented arguments and options of *parser*, without the common options."""
+    return [
+        action
+        for group in parser._action_groups
+        for action in group._group_actions
+        if group.title not in COMMON_GROUPS and action.help != argparse.SUPPRESS
+        if action.dest != "help" and action.nargs != argparse.PARSER
+    ]
+
+
+def option_rows(parser: argparse.ArgumentParser, actions: Iterable[argparse.Action]) -> Rows:
+    formatter = parser._get_formatter()
+    return [
+        (_format_argument(one), (one.help and formatter._expand_help(one)) or "") for one in actions
+    ]
+
+
+def _format_argument(action: argparse.Action) -> str:
+    """Format an option with its value, or a positional argument."""
+    choices = action.choices and "{" + ",".join(map(str, action.choices)) + "}"
+    value = "" if action.nargs == 0 else action.metavar or choices or action.dest.upper()
+    if action.option_strings and action.nargs == "?":
+        value = f"[{value}]"
+    return f"{', '.join(action.option_strings)} {value}".strip()
+
+
+def synopsis(parser: argparse.ArgumentParser) -> str:
+    """Return a command's usage line, which names only the options that are required."""
+    options = [one for one in parser._actions if one.option_strings and one.dest != "help"]
+    parts = [parser.prog, *(_format_argument(one) for one in options if one.required)]
+    choices = [one._group_actions for one in parser._mutually_exclusive_groups if one.required]
+    parts += [f"({' | '.join(map(_format_argument, actions))})" for actions in choices]
+    parts += ["[OPTION ...]"] if options else []
+    forms = {"?": "[{}]", "+": "{} ...", argparse.PARSER: "{} ...", "None": "{}"}
+    for action in parser._get_positional_actions():
+        parts.append(forms.get(str(action.nargs), "[{} ...]").format(_format_argument(action)))
+    return " ".join(parts)
+
+
+def fill(text: str, first: str = "", indent: int = 0) -> str:
+    """Wrap *text* to the terminal, starting with *first* and indenting the other lines."""
+    width = min(shutil.get_terminal_size().columns - 1, _MAX_HELP_COLUMNS)
+    return textwrap.fill(
+        text,
+        max(width, indent + 20),
+        initial_indent=first,
+        subsequent_indent=" " * indent,
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
+
+
+def format_section(title: str | None, rows: Rows, min_name_columns: int = 0) -> str:
+    """Format *rows* as two columns under *title*; a long name gets a line of its own."""
+    lengths = [len(name) for name, _ in rows if len(name) < _MAX_NAME_COLUMNS]
+    indent = 6 if title == "examples" else max([min_name_columns, *lengths]) + 4
+    lines = []
+    for name, text in rows:
+        start = f"  {name}  "
+        if len(start) > indent:
+            # Break a command only before an option, so that it can still be pasted.
+            command = fill(re.sub(" (?!--)", "\0", name), "  ", 4)
+            lines.append(command.replace("\0", " ").replace("\n", " \\\n"))
+            start = ""
+        lines.append(fill(text, start.ljust(indent), indent))
+    return "\n".join([f"{title}:", *filter(None, lines)]) if rows else ""

@@ -8,11 +8,58 @@ from importlib import import_module
 from typing import Any
 
 from novacron import __version__
-from novacron.cli import COMMANDS
-from novacron.cli.manual import Formatter, Parser, manual
+from novacron.cli.manual import GENERAL_SECTIONS, Parser, manual, subcommands
 from novacron.config.options import add_configuration_options
 
-_DESCRIPTION = "Run and manage NovaCron nodes and their VMs."
+COMMANDS = {
+    "vm": "vm",
+    "image": "storage.image",
+    "task": "node.task",
+    "events": "node.events",
+    "pool": "storage.pool",
+    "replica": "storage.replica",
+    "trash": "storage.trash",
+    "cluster": "cluster.state",
+    "nodes": "cluster.nodes",
+    "node": "cluster.capacity",
+    "rebalance": "cluster.rebalance",
+    "context": "context",
+    "join": "cluster.join",
+    "identity": "node.identity",
+    "boot": "node.process",
+    "stop": "node.process",
+    "reload": "node.process",
+    "logs": "node.logs",
+    "status": "node.status",
+    "components": "node.status",
+    "health": "node.status",
+    "doctor": "node.doctor",
+    "alerts": "node.alerts",
+    "environment": "node.status",
+    "peers": "node.status",
+    "version": "node.status",
+    "send": "dwcp.send",
+    "receive": "dwcp.send",
+    "transfers": "dwcp.transfers",
+    "links": "dwcp.links",
+    "dwcp": "dwcp.status",
+    "hde": "dwcp.hde",
+    "mode": "dwcp.mode",
+    "config": "node.config",
+    "pki": "security.pki",
+    "token": "security.token",
+    "keys": "security.keys",
+    "certificate": "security.certificate",
+    "audit": "security.audit",
+    "database": "database.commands",
+    "access": "security.access",
+    "support": "support",
+    "ml": "node.ml",
+    "help": "help",
+    "proto": "help",
+    "completion": "completion",
+}
+"""Maps each command to the module whose ``register(subparsers)`` adds it."""
 
 WATCHED = {
     **dict.fromkeys(("status", "components", "health", "environment", "peers", "dwcp", "mode"), ""),
@@ -30,19 +77,14 @@ def build_parser(arguments: Sequence[str] | None = None) -> argparse.ArgumentPar
     """Build the parser for the command in *arguments*, or for all commands if there is none."""
     parser = Parser(
         prog="novacron",
-        description=_DESCRIPTION,
-        formatter_class=Formatter,
+        description="Run and manage NovaCron nodes and their VMs.",
         epilog=manual(
             examples=[
                 ("novacron boot", "start a node with the default settings"),
-                ("novacron status", "show the local node's status"),
-                ("novacron config explain api.port", "explain a configuration key"),
+                ("novacron status", ""),
+                ("novacron config explain api.port", ""),
             ],
-            files={
-                "DATA_DIR/run/node.json": "addresses of the running node",
-                "DATA_DIR/secrets/admin.token": "token of the local administrator",
-                "DATA_DIR/log/novacron.log": "the node's log, JSON lines",
-            },
+            **GENERAL_SECTIONS,
         ),
     )
     parser.add_argument(
@@ -53,8 +95,8 @@ def build_parser(arguments: Sequence[str] | None = None) -> argparse.ArgumentPar
     )
     command = arguments[0] if arguments else ""
     if command not in COMMANDS:
-        # Only for the help, since split_leading has consumed them. With a command, argparse would
-        # match its options against these and find `vm console --log` ambiguous.
+        # For completion and the reference; split_leading has consumed them. With a command, argparse
+        # would match its options against these and find `vm console --log` ambiguous.
         _add_leading_options(parser)
     subparsers = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
     modules = [COMMANDS[command]] if command in COMMANDS else list(dict.fromkeys(COMMANDS.values()))
@@ -65,10 +107,8 @@ def build_parser(arguments: Sequence[str] | None = None) -> argparse.ArgumentPar
 
 
 def _add_watch(parser: argparse.ArgumentParser) -> None:
-    for action in parser._actions:
-        if isinstance(action, argparse._SubParsersAction):
-            for below in action.choices.values():
-                _add_watch(below)
+    for below in subcommands(parser).values():
+        _add_watch(below)
     kind = WATCHED.get(parser.prog.removeprefix("novacron "))
     if kind is not None:
         parser.add_argument(
@@ -114,7 +154,3 @@ def add_leading(args: argparse.Namespace, leading: Sequence[str]) -> None:
     for name, value in vars(parser.parse_args(leading)).items():
         behind: Any = getattr(args, name, None)
         setattr(args, name, value + behind if isinstance(value, list) else behind or value)
-
-
-def version() -> str:
-    return __version__

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, BinaryIO, TypeAlias
 
 from novacron import rights
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.manual import manual
 from novacron.cli.output.tables import as_json
 from novacron.config.options import add_configuration_options
 from novacron.errors import DeniedError, InvalidError, NotFoundError, SecurityError
@@ -56,7 +56,6 @@ def add_action(
         name,
         help=help,
         description=description,
-        formatter_class=Formatter,
         epilog=manual(examples=examples, exit_codes=exit_codes),
     )
     parser.add_argument("--json", action="store_true", help="print the result as JSON")

@@ -25,15 +25,12 @@ _SHORTHANDS = {
 
 
 FILE_VARIABLE = "NOVACRON_CONFIG"
+PRECEDENCE = "Precedence: options, NOVACRON_ variables, files, the settings of `cluster init` or `cluster join`, the profile of dwcp.mode, defaults."
 
 
 def add_configuration_options(parser: argparse.ArgumentParser) -> None:
     """Add ``--config``, ``--set`` and the shorthands for common keys to *parser*."""
-    group = parser.add_argument_group(
-        "configuration",
-        "Precedence: these options, NOVACRON_ variables, files, the settings of `cluster init` or "
-        "`cluster join`, the profile of dwcp.mode, defaults.",
-    )
+    group = parser.add_argument_group("configuration", PRECEDENCE)
     group.add_argument(
         "-c",
         "--config",

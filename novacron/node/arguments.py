@@ -36,6 +36,7 @@ def parser() -> argparse.ArgumentParser:
 
     result = argparse.ArgumentParser(
         prog="python -m novacron.boot",
+        usage="%(prog)s [OPTION ...]",
         description="Boot a NovaCron node and serve until stopped.",
         epilog=EPILOG,
         formatter_class=argparse.RawDescriptionHelpFormatter,

@@ -94,11 +94,11 @@ class HardwareSettings:
         str,
         Setting(
             "CPU model: auto (the best that all nodes have), x86-64-v2, x86-64-v3, x86-64-v4, host or "
-            "another model of QEMU, in any letter case. Flags may follow, as in Haswell,+pcid.",
+            "another QEMU model, in any letter case. Flags may follow, as in Haswell,+pcid.",
             Option(
                 "--cpu-model",
                 "auto (the best that all nodes have; default for a new VM), x86-64-v2, x86-64-v3, "
-                "x86-64-v4, host or another model of QEMU; flags may follow: Haswell,+pcid",
+                "x86-64-v4, host or another QEMU model; flags may follow: Haswell,+pcid",
                 "hardware",
                 "MODEL",
             ),

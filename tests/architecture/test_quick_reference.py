@@ -44,7 +44,7 @@ def test_every_option_of_the_page_exists() -> None:
 
 
 def test_the_page_names_every_command_and_no_other() -> None:
-    from novacron.cli import COMMANDS
+    from novacron.cli.parser import COMMANDS
 
     cells = re.findall(r"^\| `novacron ([^|]+)", PAGE, re.MULTILINE)
     assert set(re.findall(r"[a-z]+", " ".join(cells))) == set(COMMANDS)

@@ -106,6 +106,8 @@ def test_a_node_that_refuses_costs_no_message(complete: Complete, rest: Answers)
 def test_options_are_completed_and_help_and_boot_as_what_they_stand_for(complete: Complete) -> None:
     assert "--follow" in complete("bash", "novacron logs --fol", "")
     assert complete("bash", "novacron help vm cre", "").split() == ["create"]
+    assert complete("bash", "novacron help opt", "").split() == ["options"]
+    assert complete("bash", "novacron vm start --token", "").split() == ["--token-file"]
     assert complete("bash", "novacron boot --exit", "").split() == ["--exit-when-ready"]
 
 

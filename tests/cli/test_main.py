@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import argparse
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Callable
@@ -10,9 +12,18 @@ from pathlib import Path
 
 import pytest
 
-from novacron.cli import COMMANDS, main
+from novacron.cli import main
+from novacron.cli.man_page import man_page
+from novacron.cli.manual import (
+    COMMAND_GROUPS,
+    EXIT_CODES,
+    command_list,
+    epilog_sections,
+    subcommands,
+)
 from novacron.cli.output.failure import format_error
-from novacron.cli.reference import path, reference_markdown
+from novacron.cli.parser import COMMANDS, build_parser
+from novacron.cli.reference import path, reference_markdown, walk_parsers
 from novacron.errors import BootError, TransientError
 
 Run = Callable[..., tuple[int, str, str]]
@@ -34,25 +45,89 @@ def test_a_wrong_argument_is_said_in_two_lines(run: Run) -> None:
     status, out, err = run("vm", "create", "web", "--memory", "2X")
     assert (status, out) == (2, "")
     first, second = err.splitlines()
-    assert first.startswith("novacron: argument --memory: '2X' is no size")
+    assert first.startswith("novacron: argument --memory: ")
+    assert "'2X'" in first
     assert second == "  do:  see `novacron vm create --help`"
 
 
-def test_help_lists_every_command_and_succeeds(run: Run) -> None:
-    status, out, _ = run("--help")
-    assert status == 0
-    for command in COMMANDS:
-        assert f"\n    {command}" in out
-    for part in ("usage:", "examples:", "files:", "environment:", "exit codes:"):
-        assert part in out
+@pytest.fixture(autouse=True)
+def terminal_of_80_columns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
 
 
-@pytest.mark.parametrize("command", sorted(set(COMMANDS) - {"boot"}))
-def test_every_command_has_the_parts_of_a_manual_page(run: Run, command: str) -> None:
-    status, out, _ = run(command, "--help")
+@pytest.mark.parametrize("prog", COMMAND_GROUPS)
+def test_every_command_is_in_one_group_and_the_list_fits_a_screen(run: Run, prog: str) -> None:
+    [parser] = [one for one in walk_parsers(build_parser()) if one.prog == prog]
+    grouped = [name for group in COMMAND_GROUPS[prog].values() for name in " ".join(group).split()]
+    assert sorted(grouped) == sorted(subcommands(parser)), "add it to manual.COMMAND_GROUPS"
+    status, out, _ = run(*prog.split()[1:], "--help")
     assert status == 0
-    for part in ("usage:", "examples:", "environment:", "exit codes:"):
-        assert part in out
+    listed = re.findall(r"^  ([a-z-]+)  ", out, re.MULTILINE)
+    for names in re.findall(r"^(?:  \(more\)|Other:) +(.*)", out, re.MULTILINE):
+        listed += names.split(", ")
+    assert sorted(listed) == sorted(grouped)
+    assert len(out.splitlines()) <= 40
+
+
+def test_the_command_table_is_complete_and_vms_come_first(run: Run) -> None:
+    assert set(COMMANDS) == set(subcommands(build_parser()))
+    assert re.findall(r"^  (\S+)", run("help")[1], re.MULTILINE)[0] == "vm"
+
+
+def test_a_command_shows_only_what_is_its_own() -> None:
+    for parser in walk_parsers(build_parser()):
+        if parser.prog in ("novacron", "novacron boot"):
+            continue
+        shown = parser.format_help()
+        for part in (f"usage: {parser.prog}", "\nexamples:\n", "`novacron help options`"):
+            assert part in shown, parser.prog
+        for common in ("--log-format", "--data-dir DIR", "environment:", EXIT_CODES["2"]):
+            assert common not in shown, parser.prog
+        for group in parser._action_groups:
+            for action in group._group_actions:
+                if group.title not in ("connection", "configuration") and action.dest != "help":
+                    hidden = action.help == argparse.SUPPRESS
+                    assert hidden or all(one in shown for one in action.option_strings), parser.prog
+
+
+def test_all_help_fits_80_columns_except_commands_to_paste() -> None:
+    for parser in walk_parsers(build_parser()):
+        examples = [command for command, _ in epilog_sections(parser).get("examples", [])]
+        for line in parser.format_help().splitlines():
+            assert len(line) <= 80 or any(line.strip(" \\") in one for one in examples), line
+
+
+def test_no_example_repeats_the_summary() -> None:
+    for parser in walk_parsers(build_parser()):
+        for choice in command_list(parser)._choices_actions if subcommands(parser) else ():
+            examples = epilog_sections(subcommands(parser)[choice.dest]).get("examples", [])
+            assert choice.help.lower() not in [text.lower() for _, text in examples]
+
+
+def test_a_command_shows_its_own_exit_codes(run: Run) -> None:
+    codes = run("doctor", "--help")[1].partition("exit codes:\n")[2]
+    assert re.findall(r"^  (\d+)", codes, re.MULTILINE) == ["0", "1", "3"]
+    assert "exit codes:" not in run("help", "vm", "start")[1]
+
+
+def test_what_is_common_is_documented_once(run: Run) -> None:
+    status, out, _ = run("help", "options")
+    assert status == 0
+    for text in (out, reference_markdown(), man_page().replace("\\-", "-")):
+        for common in (
+            "--address HOST:PORT",
+            "--log-format FORMAT",
+            "NOVACRON_DATA_DIR",
+            "DATA_DIR/lock",
+            EXIT_CODES["2"],
+        ):
+            assert text.count(common) == 1, common
+
+
+def test_help_all_describes_every_command_and_action(run: Run) -> None:
+    listed = re.findall(r"^  (\S.*?)  +\S", run("help", "all")[1], re.MULTILINE)
+    _, *parsers = walk_parsers(build_parser())
+    assert sorted(listed) == sorted(one.prog.removeprefix("novacron ") for one in parsers)
 
 
 def test_the_version_is_printed(run: Run) -> None:

@@ -4,8 +4,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from novacron.cli import COMMANDS
 from novacron.cli.man_page import man_page, path
+from novacron.cli.parser import COMMANDS
 
 
 def test_the_manual_page_is_fresh(repository: Path) -> None:

@@ -42,7 +42,7 @@ def register(subparsers: Subparsers) -> None:
         show_capacity,
         "Show a node's capacity",
         "Show the node's memory and vCPU limits, how much is allocated to VMs, and the hypervisor.",
-        [("novacron node capacity --json", "for scripts")],
+        [("novacron node capacity --json", "")],
     )
     _add_node_argument(capacity)
     cordon = add_node_action(

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from novacron import installation, rights, urls
 from novacron.cli.endpoint import DEFAULT_PORT, parse_address
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.manual import manual
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import ArgumentError, Subparsers
 from novacron.config.options import add_configuration_options
@@ -30,8 +30,7 @@ def register(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "join",
         help="Get a node certificate from a cluster's CA",
-        description="Request a certificate from another node's CA, so that its cluster trusts this node. Run this\nwhile the node is stopped, ideally before its first boot. The private key is generated locally\nand never leaves the host. Nothing is sent until the server proves that it is the CA that\nissued the token. If interrupted, run the same command again.",
-        formatter_class=Formatter,
+        description="Request a certificate from another node's CA, so that its cluster trusts this node; `novacron cluster join` also configures the node. Run this\nwhile the node is stopped, ideally before its first boot. The private key is generated locally\nand never leaves the host. Nothing is sent until the server proves that it is the CA that\nissued the token. If interrupted, run the same command again.",
         epilog=manual(
             examples=[
                 (

@@ -28,7 +28,7 @@ def register(subparsers: Subparsers) -> None:
         "List the nodes of the cluster",
         "List all known nodes, this one first, with their state, how many peers are connected to them,\ntheir running and total VMs, and their free memory. A node that does not respond is shown as\nunknown, not dead; notes below the table say which peers still see it.",
         [
-            ("novacron nodes", "one line per node"),
+            ("novacron nodes", ""),
             ("novacron nodes --watch", "refresh until Ctrl-C"),
             ("novacron nodes --json", "include full ids, labels and vCPUs"),
         ],

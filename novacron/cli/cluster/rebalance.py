@@ -23,7 +23,7 @@ def register(subparsers: Subparsers) -> None:
         "Live-migrate VMs, one at a time, off nodes that are fuller than orchestration.fill_to, and\nseparate VMs that violate anti-affinity rules. The migration with the highest gain goes first;\nmigrations that gain less than 5 % are skipped.",
         [
             ("novacron rebalance --dry-run", "show the cost and gain of each migration"),
-            ("novacron rebalance", "run the migrations"),
+            ("novacron rebalance", ""),
             ("novacron rebalance --even", "spread VMs evenly after adding a node"),
         ],
         {"1": "a migration failed, or its outcome is unknown"},

@@ -37,7 +37,7 @@ def register(actions: Subparsers) -> None:
         actions,
         "init",
         "Create a cluster with this node as first member",
-        "Make this node listen for peers and remote clients, and restart its service. The settings are\nwritten to cluster-settings.json in the data directory; your configuration overrides them.\nVMs keep running, and the command is safe to repeat.",
+        "Start a cluster: make this node listen for peers and remote clients, and restart its service. The settings are\nwritten to cluster-settings.json in the data directory; your configuration overrides them.\nVMs keep running, and the command is safe to repeat.",
         [("novacron cluster init --address 192.0.2.10", "on the first host")],
         _EXIT_CODES,
     )

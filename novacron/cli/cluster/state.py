@@ -30,7 +30,7 @@ def register(subparsers: Subparsers) -> None:
         subparsers,
         "cluster",
         "Create, join, inspect or recover a cluster",
-        "Create or join a cluster, and inspect, back up or recover the cluster state.",
+        "Create or join a cluster, and inspect, back up or recover the cluster state. The default action is `status`.",
         [("novacron cluster status", "show the voters and the effect of losing a node")],
     )
     add_node_action(

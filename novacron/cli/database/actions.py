@@ -10,11 +10,10 @@ from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import Any
 
-from novacron import rights
+from novacron import __version__, rights
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.progress_bar import ProgressDisplay
 from novacron.cli.output.tables import as_json, cell, pairs, table
-from novacron.cli.parser import version
 from novacron.cli.stored import ArgumentError, NoNodeError, StoredNode
 from novacron.config.options import load_for_command
 from novacron.database.copies.loader import check_revision
@@ -226,7 +225,7 @@ def back_up(args: argparse.Namespace) -> int:
     with DatabaseProgress(silent=args.json) as report, closing(source.open_snapshot()) as snapshot:
         node.audit("database.backup", source.place, file=str(path.absolute()))
         with rights.as_writer(path) if args.file else nullcontext():
-            made = write_backup(snapshot, path, version(), report)
+            made = write_backup(snapshot, path, __version__, report)
     took = time.monotonic() - started
     if args.json:
         document = {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.manual import manual
 from novacron.cli.stored import Subparsers, add_action
 
 _FILES = {
@@ -21,13 +21,11 @@ def register(subparsers: Subparsers) -> None:
         "database",
         help="Check, migrate, back up and restore the database",
         description="Maintain the node's database directly: its SQLite file, or the server that database.engine\nselects. Unless stated otherwise, the node may be running or stopped. Changes are recorded\nin the audit log.",
-        formatter_class=Formatter,
         epilog=manual(
             examples=[
                 ("novacron database status", "check that the database is usable"),
                 ("novacron database backup", "create a consistent online backup"),
-                ("novacron database verify BACKUP", "check a backup"),
-                ("novacron database restore BACKUP", "restore a backup"),
+                ("novacron database restore BACKUP", ""),
             ],
             files=_FILES,
         ),
@@ -41,7 +39,7 @@ def register(subparsers: Subparsers) -> None:
         "Show the database status",
         "Show the engine, location, schema version, owner, size, row counts, pending migrations and\nlatest backups; for a server also its version, role and connection encryption. Read-only.",
         [
-            ("novacron database status", "human-readable"),
+            ("novacron database status", ""),
             ("novacron database status --json | jq -r .state", "for scripts"),
         ],
         {
@@ -57,7 +55,7 @@ def register(subparsers: Subparsers) -> None:
         "Migrate the schema to the latest version",
         "Run the pending migrations, as the next boot would. With SQLite, the node must be stopped, and\nthe file is first copied to database/backups/. With PostgreSQL, one process migrates while\nthe others wait.",
         [
-            ("novacron database migrate --dry-run", "list pending migrations"),
+            ("novacron database migrate --dry-run", ""),
             ("novacron database migrate", "migrate now instead of at the next boot"),
         ],
         {"0": "the schema is up to date", "3": "with --dry-run: migrations are pending"},
@@ -71,7 +69,6 @@ def register(subparsers: Subparsers) -> None:
         "Check the database's pages (PostgreSQL: its indexes, if the amcheck extension is installed),\nschema, foreign keys and owner. With BACKUP, check every row and the checksum of that file\ninstead. Read-only.",
         [
             ("novacron database verify", "full check, including indexes"),
-            ("novacron database verify --quick", "skip index contents"),
             ("novacron database verify /mnt/backup/node1.ncb", "check a backup"),
         ],
         {"0": "no problems found", "1": "problems were found and listed"},
@@ -104,7 +101,7 @@ def _register_copies(actions: Subparsers) -> None:
         "Replace the database with FILE: a backup of either engine, or a copy of a node's SQLite file.\nFILE is fully verified first, and you are asked to confirm what will be replaced. An older\nschema is migrated to the latest. The restore is atomic, even if interrupted.\nSQLite: the node must be stopped, and the old file is kept beside the new one.\nPostgreSQL: the old contents are backed up first, in the same transaction.",
         [
             ("novacron database restore /mnt/backup/node1.ncb", "asks for confirmation"),
-            ("novacron database restore node1.ncb --yes --json", "for scripts"),
+            ("novacron database restore node1.ncb --yes --json", ""),
         ],
     )
     restore.add_argument("file", metavar="FILE", help="backup file")

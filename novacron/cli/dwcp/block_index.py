@@ -6,7 +6,7 @@ import argparse
 import contextlib
 from typing import TYPE_CHECKING
 
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.manual import manual
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import StoredNode, Subparsers, add_action
@@ -22,7 +22,6 @@ def register(actions: Subparsers) -> None:
         "index",
         help="Show or clear the deduplication index",
         description="Show or clear the index of blocks in received files, which lets senders skip data that the\nnode already has. Each tenant has its own index.",
-        formatter_class=Formatter,
         epilog=manual(
             examples=[
                 ("novacron hde index show", "show the index size per tenant"),
@@ -37,7 +36,7 @@ def register(actions: Subparsers) -> None:
         "show",
         "Show the index size per tenant",
         "Show each tenant's number of indexed files and blocks, and the size of its index.",
-        [("novacron hde index show --json", "for scripts")],
+        [("novacron hde index show --json", "")],
     )
     show.set_defaults(run=show_index)
     clear = add_action(

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from novacron import rights
 from novacron.cli.dwcp import block_index
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.manual import manual
 from novacron.cli.output.progress import format_size
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.stored import Subparsers, add_action
@@ -22,9 +22,8 @@ EXIT_FAILED = 1
 def register(subparsers: Subparsers) -> None:
     parser = subparsers.add_parser(
         "hde",
-        help="Inspect compression and deduplication",
+        help="Inspect compression and deduplication (HDE)",
         description="Show this host's codecs, train a compression dictionary for transfer control messages, and\nmanage the deduplication index.",
-        formatter_class=Formatter,
         epilog=manual(
             examples=[
                 (
@@ -46,7 +45,7 @@ def register(subparsers: Subparsers) -> None:
         "show",
         "Show codecs, dictionaries and settings",
         "Show the data codecs and their library versions, the message dictionaries, and the dwcp.hde\nsettings. Inspects this host; does not contact the node.",
-        [("novacron hde show --json", "for scripts")],
+        [("novacron hde show --json", "")],
         {"0": "all are available", "1": "a codec or dictionary is missing; the reason is printed"},
     )
     show.set_defaults(run=show_encoding)

@@ -6,32 +6,29 @@ import argparse
 from collections.abc import Mapping
 from typing import Any
 
-from novacron.cli.client import add_node_options, client_for
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.actions import add_client_options, add_node_action
+from novacron.cli.client import client_for
 from novacron.cli.node.status import items_of
 from novacron.cli.output.progress import SHORT_ID_LENGTH, format_seconds, format_size
 from novacron.cli.output.tables import as_json, cell, table
 from novacron.cli.stored import Subparsers
-from novacron.config.options import add_configuration_options
 
 
 def register(subparsers: Subparsers) -> None:
-    parser = subparsers.add_parser(
+    parser = add_node_action(
+        subparsers,
         "mode",
-        help="Show the network mode and path measurements",
-        description="Show the node's network mode (datacenter, internet or hybrid), whether it was measured, and\nthe reason. Then list the path to each peer: round-trip time, jitter, loss, rate and the\nscore of each mode. Paths without measurements are marked unmeasured.",
-        formatter_class=Formatter,
-        epilog=manual(
-            examples=[
-                ("novacron mode", "show the mode and the reason"),
-                ("novacron mode --watch", "print each mode change until Ctrl-C"),
-                ("novacron mode --json | jq .mode", "for scripts"),
-            ]
-        ),
+        show,
+        "Show the network mode and path measurements",
+        "Show the node's network mode (datacenter, internet or hybrid), whether it was measured, and\nthe reason. Then list the path to each peer: round-trip time, jitter, loss, rate and the\nscore of each mode. Paths without measurements are marked unmeasured.",
+        [
+            ("novacron mode", ""),
+            ("novacron mode --watch", "print each mode change until Ctrl-C"),
+            ("novacron mode --json | jq .mode", "for scripts"),
+        ],
     )
-    add_node_options(parser)
-    add_configuration_options(parser)
-    parser.set_defaults(run=show, history=True)
+    add_client_options(parser, forwardable=False)
+    parser.set_defaults(history=True)
 
 
 def show(args: argparse.Namespace) -> int:

@@ -12,8 +12,8 @@ from typing import Any
 
 from novacron import locales, rights
 from novacron.cli import EXIT_INTERRUPTED
+from novacron.cli.actions import add_client_options, add_node_action
 from novacron.cli.admin.staging import Staging, refuse_existing
-from novacron.cli.client import add_node_options
 from novacron.cli.client_errors import (
     NodeNotRunningError,
     NodeUnreachableError,
@@ -28,7 +28,6 @@ from novacron.cli.dwcp.transfer_arguments import (
     split_target,
 )
 from novacron.cli.follower import RetryingClient, follow_transfers
-from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.progress import (
     Screen,
     View,
@@ -39,7 +38,6 @@ from novacron.cli.output.progress import (
 )
 from novacron.cli.output.tables import as_json, cell
 from novacron.cli.stored import Subparsers, parse_duration
-from novacron.config.options import add_configuration_options
 from novacron.errors import ApiError, ConflictError, NovaCronError, UnavailableError
 
 EXIT_FAILED = 1
@@ -52,7 +50,6 @@ _EXIT_CODES = {
     "130": "interrupted: the transfer was cancelled",
 }
 _FILES = {
-    "DATA_DIR/run/node.json": "the running node's addresses",
     "DATA_DIR/transfers/": "base of relative paths on a node, unless dwcp.amst.directories is set",
     "PATH/.NAME.XXXXXXXX.novacron-part": "a partly received file",
 }
@@ -146,12 +143,8 @@ def _add_transfer_command(
     description: str,
     examples: list[tuple[str, str]],
 ) -> argparse.ArgumentParser:
-    parser = subparsers.add_parser(
-        name,
-        help=help,
-        description=description,
-        formatter_class=Formatter,
-        epilog=manual(examples=examples, files=_FILES, exit_codes=_EXIT_CODES),
+    parser = add_node_action(
+        subparsers, name, None, help, description, examples, _EXIT_CODES, _FILES
     )
     parser.add_argument(
         "-r", "--recursive", action="store_true", help="transfer directories recursively"
@@ -197,8 +190,7 @@ def _add_transfer_command(
         "--detach", action="store_true", help="print the transfer id and exit without waiting"
     )
     parser.add_argument("--quiet", action="store_true", help="print only errors")
-    add_node_options(parser)
-    add_configuration_options(parser)
+    add_client_options(parser, forwardable=False)
     return parser
 
 

@@ -6,32 +6,28 @@ import argparse
 from collections.abc import Mapping
 from typing import Any
 
-from novacron.cli.client import add_node_options, client_for
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.actions import add_client_options, add_node_action
+from novacron.cli.client import client_for
 from novacron.cli.node.status import items_of
 from novacron.cli.output.progress import SHORT_ID_LENGTH, format_size
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.stored import Subparsers
-from novacron.config.options import add_configuration_options
 
 
 def register(subparsers: Subparsers) -> None:
-    parser = subparsers.add_parser(
+    parser = add_node_action(
+        subparsers,
         "dwcp",
-        help="Show the data transport and its links",
-        description="Show the configured and actual protocol, encryption and RDMA of the data transport, and why\nthey differ. Then list each link to another node and, with --streams, its streams.",
-        formatter_class=Formatter,
-        epilog=manual(
-            examples=[
-                ("novacron dwcp", "show the protocol version, encryption and RDMA"),
-                ("novacron dwcp --streams", "show RTT, rate and retransmits per connection"),
-            ]
-        ),
+        show,
+        "Show the data transport (DWCP) and its links",
+        "Show the configured and actual protocol, encryption and RDMA of the data transport, and why\nthey differ. Then list each link to another node and, with --streams, its streams.",
+        [
+            ("novacron dwcp", "show the protocol version, encryption and RDMA"),
+            ("novacron dwcp --streams", "show RTT, rate and retransmits per connection"),
+        ],
     )
     parser.add_argument("--streams", action="store_true", help="also list the streams of each link")
-    add_node_options(parser)
-    add_configuration_options(parser)
-    parser.set_defaults(run=show)
+    add_client_options(parser, forwardable=False)
 
 
 def show(args: argparse.Namespace) -> int:

@@ -8,11 +8,11 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from novacron.cli.client import add_node_options, client_for
+from novacron.cli.actions import add_client_options, add_group, add_node_action
+from novacron.cli.client import client_for
 from novacron.cli.dwcp.encoding import format_encoding
 from novacron.cli.dwcp.transfer_arguments import parse_rate
 from novacron.cli.follower import RetryingClient, follow_transfers
-from novacron.cli.manual import Formatter, manual
 from novacron.cli.node.status import items_of
 from novacron.cli.output.progress import (
     SHORT_ID_LENGTH,
@@ -26,34 +26,30 @@ from novacron.cli.output.progress import (
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.stored import Subparsers
 from novacron.cli.times import format_time
-from novacron.config.options import add_configuration_options
 
 EXIT_FAILED = 1
 
 
 def register(subparsers: Subparsers) -> None:
-    parser = subparsers.add_parser(
+    actions = add_group(
+        subparsers,
         "transfers",
-        help="List, watch and control file transfers",
-        description="List, watch and control the local node's incoming and outgoing transfers. The default action\nis `list`. An ID may be shortened to a prefix of at least four characters.",
-        formatter_class=Formatter,
-        epilog=manual(
-            examples=[
-                ("novacron transfers", "list active and recent transfers"),
-                ("novacron transfers watch", "show progress until all have finished"),
-                ("novacron transfers limit 5f0c 50M", "limit a transfer to 50 MB/s"),
-            ],
-            files={"DATA_DIR/dwcp/": "resume state of interrupted transfers"},
-        ),
+        "List, watch and control file transfers",
+        "List, watch and control the local node's incoming and outgoing transfers. The default action\nis `list`. An ID may be shortened to a prefix of at least four characters.",
+        [
+            ("novacron transfers", "list active and recent transfers"),
+            ("novacron transfers watch", "show progress until all have finished"),
+            ("novacron transfers limit 5f0c 50M", "limit a transfer to 50 MB/s"),
+        ],
+        {"DATA_DIR/dwcp/": "resume state of interrupted transfers"},
     )
-    actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
 
     listing = _add_subcommand(
         actions,
         "list",
         "List transfers",
         "List active and recent transfers, newest first. TIME is when a transfer ended or, if it is\nstill active, when it started.",
-        [("novacron transfers list --active --json", "for scripts")],
+        [("novacron transfers list --active --json", "")],
     )
     listing.add_argument("--active", action="store_true", help="only active transfers")
     listing.set_defaults(run=list_transfers)
@@ -63,7 +59,7 @@ def register(subparsers: Subparsers) -> None:
         "show",
         "Show the details of a transfer",
         "Show the details of a transfer: its progress, the encodings used and why, and their CPU time.",
-        [("novacron transfers show 5f0c", "by id prefix")],
+        [("novacron transfers show 5f0c", "")],
     )
     show.add_argument("id", metavar="ID", help="transfer id")
     show.set_defaults(run=show_transfer)
@@ -95,7 +91,7 @@ def register(subparsers: Subparsers) -> None:
             "Cancel transfers. Partial files are removed; complete files are kept.",
         ),
     ):
-        examples = [(f"novacron transfers {name} 5f0c", "by id prefix")]
+        examples = [(f"novacron transfers {name} 5f0c", "")]
         action = _add_subcommand(actions, name, summary, description, examples)
         action.add_argument("ids", nargs="+", metavar="ID", help="transfer ids")
         action.set_defaults(run=change_transfers)
@@ -128,15 +124,8 @@ def _add_subcommand(
     examples: Sequence[tuple[str, str]],
     exit_codes: Mapping[str, str] | None = None,
 ) -> argparse.ArgumentParser:
-    parser = actions.add_parser(
-        name,
-        help=help,
-        description=description,
-        formatter_class=Formatter,
-        epilog=manual(examples=examples, exit_codes=exit_codes),
-    )
-    add_node_options(parser)
-    add_configuration_options(parser)
+    parser = add_node_action(actions, name, None, help, description, examples, exit_codes)
+    add_client_options(parser, forwardable=False)
     return parser
 
 

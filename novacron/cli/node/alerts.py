@@ -18,7 +18,7 @@ def register(subparsers: Subparsers) -> None:
         "alerts",
         "List alerts and test alert receivers",
         "Show the alerts of a node, which evaluates the same rules as Prometheus would.",
-        [("novacron alerts", "list current alerts")],
+        [("novacron alerts", "")],
     )
     listing = add_node_action(
         actions,
@@ -28,7 +28,7 @@ def register(subparsers: Subparsers) -> None:
         "List a node's alerts with their remedies, and any rules or receivers that are failing.",
         [
             ("novacron alerts list --cluster", "on all nodes"),
-            ("novacron alerts list --json", "for scripts"),
+            ("novacron alerts list --json", ""),
         ],
     )
     add_cluster_option(listing, "alerts")

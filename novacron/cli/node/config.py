@@ -33,9 +33,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
     )
 
     def action(name: str, help: str, description: str, example: str) -> argparse.ArgumentParser:
-        return add_node_action(
-            actions, name, None, help, description, [(example, help)], files=_FILES
-        )
+        return add_node_action(actions, name, None, help, description, [(example, "")])
 
     explained = action(
         "explain",

@@ -27,7 +27,7 @@ def register(subparsers: Subparsers) -> None:
     actions = add_group(
         subparsers,
         "ml",
-        "Manage the prediction models",
+        "Manage the bandwidth and VM lifetime predictors",
         "A node has two models: `bandwidth` predicts link bandwidth, and `lifetimes` predicts VM\nlifetimes. Both ship trained and can be retrained on the node's data. The default action is `list`.",
         [
             ("novacron ml", "show the versions in use"),

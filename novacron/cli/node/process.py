@@ -17,7 +17,6 @@ from novacron import rights
 from novacron.cli import exec_node
 from novacron.cli.actions import add_node_action
 from novacron.cli.client import NodeNotRunningError
-from novacron.cli.manual import Formatter
 from novacron.cli.output.tables import as_json, print_result
 from novacron.cli.stored import Subparsers, parse_duration
 from novacron.component import JsonObject
@@ -61,21 +60,16 @@ def register(subparsers: Subparsers) -> None:
         "boot",
         help="Start a node in the foreground",
         description="Start a node. Equivalent to `python -m novacron.boot`, with the same options: see `novacron boot --help`.",
-        formatter_class=Formatter,
         add_help=False,
     )
     booting.set_defaults(run=lambda args: exec_node(args.options))
     booting.add_argument("options", nargs=argparse.REMAINDER, metavar="OPTION", help="node options")
-    add = partial(
-        add_node_action,
-        subparsers,
-        files={"DATA_DIR/lock": "locked by the node; contains its pid"},
-    )
+    add = partial(add_node_action, subparsers)
     stopping = add(
         "stop",
         stop,
         "Stop the local node",
-        "Stop the node gracefully and wait until it exits. It first finishes work in progress\n(boot.stop). A node managed by systemd stays stopped until `systemctl start`.",
+        "Stop the node gracefully and wait until it exits; its VMs keep running. The node first finishes work in progress (see boot.stop). A node managed by systemd stays stopped until `systemctl start`.",
         [
             ("novacron stop", "wait until the node has exited"),
             ("novacron stop --timeout 1m", "wait at most a minute; the shutdown continues"),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import platform
 from collections.abc import Mapping
-from functools import partial
 from typing import Any
 
 from novacron import __version__
@@ -14,12 +13,6 @@ from novacron.cli.client import NodeNotRunningError, client_for
 from novacron.cli.output.progress import format_seconds
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.times import format_relative, format_time
-
-_FILES = {
-    "DATA_DIR/run/node.json": "the running node's addresses",
-    "DATA_DIR/secrets/admin.token": "the API token, unless --token-file is given",
-    "DATA_DIR/pki/ca.pem": "the trusted CA, unless --ca-file is given",
-}
 
 EXIT_UNHEALTHY = 1
 
@@ -42,7 +35,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         components,
         "List the node's components",
         "Show each component's phase, class, state, health, start-up time and restorations (automatic restarts).",
-        [("novacron components", "one line per component")],
+        [("novacron components", "")],
     )
     health_parser = _add_command(
         subparsers,
@@ -76,7 +69,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         peers,
         "List the connected peers",
         "List the peers connected to this node: address, round-trip time, jitter and loss.",
-        [("novacron peers", "one line per peer")],
+        [("novacron peers", "")],
     )
     _add_command(
         subparsers,
@@ -84,12 +77,12 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         version,
         "Show the client and node versions",
         "Show the versions of this command, of Python, and of the node if it is running.",
-        [("novacron version", "both versions")],
+        [("novacron version", "")],
     )
 
 
 def _add_command(*declaration: Any) -> argparse.ArgumentParser:
-    parser = partial(add_node_action, files=_FILES)(*declaration)
+    parser = add_node_action(*declaration)
     add_client_options(parser, forwardable=False)
     return parser
 

@@ -78,7 +78,7 @@ def register(subparsers: Subparsers) -> None:
         cancel_tasks,
         "Cancel tasks and roll them back",
         "Cancel tasks and wait until they are rolled back.",
-        [("novacron task cancel 5f0c", "by id prefix")],
+        [("novacron task cancel 5f0c", "")],
     )
     cancel.add_argument("ids", nargs="+", metavar="TASK", help="task ids")
     add_quiet_option(cancel)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import time
 
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.manual import manual
 from novacron.cli.output.tables import as_json, table
 from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action, report
 from novacron.security.access import resources
@@ -20,7 +20,6 @@ def register(subparsers: Subparsers) -> None:
         "access",
         help="List and test the access rules",
         description="List and test the access rules. Works without a running node. Anything that the rules do not\nallow is denied, both over REST and between nodes.",
-        formatter_class=Formatter,
         epilog=manual(
             examples=[
                 ("novacron access list", "list each action and the roles allowed"),
@@ -36,7 +35,7 @@ def register(subparsers: Subparsers) -> None:
         "list",
         "List the access rules",
         "List every action with its minimum role, whether a node certificate may perform it, whether it\nis a change (and so is audited beforehand), and the resource kinds that it is checked against.\nActions that start with amst or trust are requested by peers.",
-        [("novacron access list --json", "for scripts")],
+        [("novacron access list --json", "")],
     )
     listing.set_defaults(run=list_actions)
 

@@ -12,13 +12,12 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from novacron import rights
+from novacron import __version__, rights
+from novacron.cli.actions import add_group
 from novacron.cli.client import add_address_options
 from novacron.cli.cluster_wide import read_cluster, warn, warn_missing_nodes
 from novacron.cli.follower import RetryingClient
-from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.tables import as_json, table
-from novacron.cli.parser import version as release
 from novacron.cli.security import audit_anchors
 from novacron.cli.stored import (
     ArgumentError,
@@ -39,25 +38,22 @@ MAX_PAGE_RECORDS = 500
 
 
 def register(subparsers: Subparsers) -> None:
-    parser = subparsers.add_parser(
+    actions = add_group(
+        subparsers,
         "audit",
-        help="Verify, read and export the audit log",
-        description="Verify, read and export this node's audit log. Each record contains the hash of the previous\none, so modified, removed or truncated records are detected.",
-        formatter_class=Formatter,
-        epilog=manual(
-            examples=[
-                ("novacron audit verify", "check for tampering"),
-                ("novacron audit verify --anchors", "also detect tampering by root on this host"),
-                ("novacron audit show --last 50 --action token", "show recent token operations"),
-                ("novacron audit export --output audit.jsonl", "export all records"),
-            ],
-            files={
-                "DATA_DIR/audit/audit-*.jsonl": "the records, one JSON object per line",
-                "DATA_DIR/secrets/audit.head": "number and hash of the last record",
-            },
-        ),
+        "Verify, read and export the audit log",
+        "Verify, read and export this node's audit log. Each record contains the hash of the previous\none, so modified, removed or truncated records are detected.",
+        [
+            ("novacron audit verify", "check for tampering"),
+            ("novacron audit verify --anchors", "also detect tampering by root on this host"),
+            ("novacron audit show --last 50 --action token", "show recent token operations"),
+            ("novacron audit export --output audit.jsonl", ""),
+        ],
+        {
+            "DATA_DIR/audit/audit-*.jsonl": "the records, one JSON object per line",
+            "DATA_DIR/secrets/audit.head": "number and hash of the last record",
+        },
     )
-    actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
 
     verify = add_action(
         actions,
@@ -296,7 +292,7 @@ def _write_records(
     directory: Path, args: argparse.Namespace, write: Callable[[bytes], object]
 ) -> tuple[int, int]:
     """Write the selected records; return the counts of written and skipped corrupt lines."""
-    selection, version = _build_selection(args), release()
+    selection, version = _build_selection(args), __version__
     # A full export keeps corrupt lines, so that verifying it finds them.
     faithful = args.format == "jsonl" and selection.is_unfiltered
     count = damaged = 0

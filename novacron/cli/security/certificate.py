@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from novacron import documents
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.actions import add_group
 from novacron.cli.output.tables import as_json, pairs, table
 from novacron.cli.stored import (
     ArgumentError,
@@ -32,24 +32,21 @@ _DAY_SECONDS = 86400.0
 
 
 def register(subparsers: Subparsers) -> None:
-    parser = subparsers.add_parser(
+    actions = add_group(
+        subparsers,
         "certificate",
-        help="Show, renew, list and revoke node certificates",
-        description="Manage the certificate that this node uses for peer connections and its API. Renewal is\nautomatic; these commands are for inspection and emergencies.",
-        formatter_class=Formatter,
-        epilog=manual(
-            examples=[
-                ("novacron certificate show", "show names, validity and problems"),
-                ("novacron certificate renew", "issue a new certificate now"),
-            ],
-            files={
-                "DATA_DIR/pki/node.pem": "the node's key and certificate",
-                "DATA_DIR/pki/ca.pem": "the CA certificate",
-                "DATA_DIR/pki/ca.key": "the CA's key, encrypted with the keyring",
-            },
-        ),
+        "Show, renew, list and revoke node certificates",
+        "Manage the certificate that this node uses for peer connections and its API. Renewal is\nautomatic; these commands are for inspection and emergencies.",
+        [
+            ("novacron certificate show", "show names, validity and problems"),
+            ("novacron certificate renew", ""),
+        ],
+        {
+            "DATA_DIR/pki/node.pem": "the node's key and certificate",
+            "DATA_DIR/pki/ca.pem": "the CA certificate",
+            "DATA_DIR/pki/ca.key": "the CA's key, encrypted with the keyring",
+        },
     )
-    actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
 
     show = add_action(
         actions,
@@ -57,7 +54,7 @@ def register(subparsers: Subparsers) -> None:
         "Show and check the node's certificate",
         "Show the certificate, and check its chain, name, key and dates.",
         [
-            ("novacron certificate show", "show the details"),
+            ("novacron certificate show", ""),
             (
                 "novacron certificate show --pem > node.pem",
                 "export the certificate without its key",
@@ -82,7 +79,7 @@ def register(subparsers: Subparsers) -> None:
         "list",
         "List the certificates issued to other nodes",
         "List the certificates that this node's CA has issued to joined nodes, with their state: valid,\nexpired, revoked or replaced. Replaced means issued by a CA that `pki rotate finish` retired;\nthat node must join again.",
-        [("novacron certificate list --json", "for scripts")],
+        [("novacron certificate list --json", "")],
     )
     listing.set_defaults(run=list_certificates)
 
@@ -114,7 +111,8 @@ def register(subparsers: Subparsers) -> None:
             "privilege-withdrawn",
         ),
         default="unspecified",
-        help="revocation reason (RFC 5280)",
+        metavar="REASON",
+        help="RFC 5280 reason: %(choices)s",
     )
     revoke.set_defaults(run=revoke_certificates)
 

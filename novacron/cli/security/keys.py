@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.manual import manual
 from novacron.cli.output.tables import as_json, pairs, table
 from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action, report
 from novacron.security.keys.master import ModuleOptions
@@ -16,7 +16,6 @@ def register(subparsers: Subparsers) -> None:
         "keys",
         help="Show and rotate the node's encryption keys",
         description="Show and rotate the keys that encrypt the node's data. Data keys are wrapped by the master\nkey; old data keys are kept to decrypt old data.",
-        formatter_class=Formatter,
         epilog=manual(
             examples=[
                 ("novacron keys status", "list the keys and their ages"),
@@ -40,7 +39,7 @@ def register(subparsers: Subparsers) -> None:
         "status",
         "Show the keyring's status",
         "Show the data keys with their age and usage, and the master keys that unlock them; never the\nkey material. Also checks that the configured master key works, including one in an HSM.",
-        [("novacron keys status --json", "for scripts")],
+        [("novacron keys status --json", "")],
         {"0": "the master key unlocks the keyring", "1": "wrong master key, or corrupt keyring"},
     )
     status.set_defaults(run=show_status)

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from novacron import documents
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.manual import manual
 from novacron.cli.output.tables import pairs
 from novacron.cli.security.rotation import register as register_rotation
 from novacron.cli.stored import ArgumentError, StoredNode, Subparsers, add_action, report
@@ -23,7 +23,6 @@ def register(subparsers: Subparsers) -> None:
         "pki",
         help="Create, show and rotate the cluster's CA",
         description="Create, show and rotate the cluster's certificate authority (CA). The first node and the voters\nhold its key, and other nodes join with tokens created there. Every node creates its own CA at\nits first boot, so any node can start a cluster.",
-        formatter_class=Formatter,
         epilog=manual(
             examples=[
                 ("novacron pki init --name berlin", "before the first boot of the first node"),
@@ -53,7 +52,7 @@ def register(subparsers: Subparsers) -> None:
         "show",
         "Show the CA that this node trusts",
         "Show the CA that this node trusts, whether its own or another node's.",
-        [("novacron pki show --json", "for scripts")],
+        [("novacron pki show --json", "")],
     )
     show.set_defaults(run=show_authority)
     register_rotation(actions)

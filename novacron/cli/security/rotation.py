@@ -7,7 +7,7 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any
 
-from novacron.cli.manual import Formatter, manual
+from novacron.cli.manual import manual
 from novacron.cli.output.tables import as_json, pairs, table
 from novacron.cli.security.certificate import own_material, renew_with_copy
 from novacron.cli.stored import StoredNode, Subparsers, add_action, parse_duration, report
@@ -25,7 +25,6 @@ def register(actions: Subparsers) -> None:
         "rotate",
         help="Replace the CA key without downtime",
         description="Replace the cluster's CA key while the nodes are running. Run this on one node that holds the\nkey. No node restarts, and no member is ever rejected: first all nodes trust both CAs, then the\nnew CA reissues every certificate, then the old CA is retired. Each step is one command; if\ninterrupted, run it again. A node may be down for every step but the last.",
-        formatter_class=Formatter,
         epilog=manual(
             examples=[
                 ("novacron pki rotate begin", "trust both CAs"),
@@ -49,7 +48,7 @@ def register(actions: Subparsers) -> None:
         "begin",
         "Create the new CA and trust both",
         "Create the new CA's key and certificate, and a trust bundle that lists and is signed by both\nCAs. The bundle reaches all nodes within seconds. Nothing else changes yet, and\n`novacron pki rotate abort` rolls this step back.",
-        [("novacron pki rotate begin --json", "for scripts")],
+        [("novacron pki rotate begin --json", "")],
     )
     begin.set_defaults(run=begin_rotation)
 
@@ -80,7 +79,7 @@ def register(actions: Subparsers) -> None:
         "issue",
         "Start issuing from the new CA",
         "Use the new CA for all certificates, join tokens and CRLs. Nodes renew their certificates\nimmediately and reconnect. A node that does not know the new CA yet still works, because\ncertificates come with a cross-signature from the old CA. Earlier join tokens stay valid until\nthe rotation finishes. This step can be undone only by another rotation.",
-        [("novacron pki rotate issue --json", "for scripts")],
+        [("novacron pki rotate issue --json", "")],
     )
     issue.set_defaults(run=issue_from_new_ca)
 

@@ -12,9 +12,9 @@ from typing import Any
 from urllib.parse import quote
 
 from novacron.address import host_of, is_loopback
+from novacron.cli.actions import add_group
 from novacron.cli.client import NodeUnreachableError, add_address_options, client_for
 from novacron.cli.endpoint import running_address
-from novacron.cli.manual import Formatter, manual
 from novacron.cli.output.tables import table
 from novacron.cli.stored import (
     ArgumentError,
@@ -33,33 +33,29 @@ _RESERVED_BYTES = 512
 
 
 def register(subparsers: Subparsers) -> None:
-    parser = subparsers.add_parser(
+    actions = add_group(
+        subparsers,
         "token",
-        help="Create, list, rotate and revoke API tokens",
-        description="Create, list, rotate and revoke API tokens. Works on the data directory, whether or not the node\nis running; a running node applies changes from the next request. With --cluster, manages the\ntokens that all nodes accept, through a running node.",
-        formatter_class=Formatter,
-        epilog=manual(
-            examples=[
-                (
-                    "novacron token create prometheus --role viewer --ttl 90d",
-                    "read-only for 90 days; printed only once",
-                ),
-                ("novacron token list", "list all tokens, without secrets"),
-                (
-                    "novacron token rotate 5f0c2b9d41e7a836 --grace 1h",
-                    "a new secret; the old one works for another hour",
-                ),
-                ("novacron token revoke 5f0c2b9d41e7a836", "effective from the next request"),
-                ("novacron token create ci --role operator --cluster", "valid on all nodes"),
-            ],
-            files={
-                "DATA_DIR/secrets/tokens.json": "hashes of the tokens",
-                "DATA_DIR/secrets/join-tokens.json": "hashes of the join tokens",
-                "DATA_DIR/secrets/admin.token": "the admin token created at the first boot",
-            },
-        ),
+        "Create, list, rotate and revoke API tokens",
+        "Create, list, rotate and revoke API tokens. Works on the data directory, whether or not the node\nis running; a running node applies changes from the next request. With --cluster, manages the\ntokens that all nodes accept, through a running node.",
+        [
+            (
+                "novacron token create prometheus --role viewer --ttl 90d",
+                "read-only for 90 days; printed only once",
+            ),
+            ("novacron token list", "list all tokens, without secrets"),
+            (
+                "novacron token rotate 5f0c2b9d41e7a836 --grace 1h",
+                "a new secret; the old one works for another hour",
+            ),
+            ("novacron token revoke 5f0c2b9d41e7a836", "effective from the next request"),
+            ("novacron token create ci --role operator --cluster", "valid on all nodes"),
+        ],
+        {
+            "DATA_DIR/secrets/tokens.json": "hashes of the tokens",
+            "DATA_DIR/secrets/join-tokens.json": "hashes of the join tokens",
+        },
     )
-    actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
 
     create = add_action(
         actions,
@@ -115,7 +111,7 @@ def register(subparsers: Subparsers) -> None:
         "list",
         "List tokens",
         "List all tokens, including those that expired or were revoked in the last 30 days.",
-        [("novacron token list --json", "for scripts")],
+        [("novacron token list --json", "")],
     )
     listing.set_defaults(run=list_tokens)
 

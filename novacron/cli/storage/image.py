@@ -42,7 +42,7 @@ def register(subparsers: Subparsers) -> None:
                 "novacron image import debian-12.qcow2",
                 "then: novacron vm create web --image debian-12",
             ),
-            ("novacron image", "list images"),
+            ("novacron image", ""),
         ],
     )
     bring = add_node_action(

@@ -26,7 +26,7 @@ def register(subparsers: Subparsers) -> None:
         list_pools,
         "List storage pools",
         "List the pools, with their space and the nodes that share them.",
-        [("novacron pool list --json", "for scripts")],
+        [("novacron pool list --json", "")],
     )
     check = add_node_action(
         actions,

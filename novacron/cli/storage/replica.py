@@ -35,7 +35,7 @@ def register(subparsers: Subparsers) -> None:
         list_replicas,
         "List a node's replicas",
         "List the replicas that a node holds, and how old they are.",
-        [("novacron replica list --json", "for scripts")],
+        [("novacron replica list --json", "")],
     )
     clone = add_node_action(
         actions,

@@ -34,7 +34,7 @@ def register(subparsers: Subparsers) -> None:
     actions = add_group(
         subparsers,
         "trash",
-        "List, restore and purge displaced disks",
+        "List, restore and purge removed or replaced disks",
         "The trash holds disks displaced by a restore, rollback, fail-over or disk removal. Entries are\nkept for orchestration.trash_retention (default: 7 days).",
         [("novacron trash list", "list the entries and their expiry")],
     )

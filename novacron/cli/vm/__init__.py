@@ -22,13 +22,12 @@ def register(subparsers: Subparsers) -> None:
     actions = add_group(
         subparsers,
         "vm",
-        "Create and manage VMs",
-        "Create, list, access and change VMs across the cluster. The default action is `list`. NAME may\nalso be a VM's id, an id prefix of at least four characters, or NAME@NODE if several nodes have\na VM of that name.",
+        "Create, start, stop, access and migrate VMs",
+        "Manage the VMs of all nodes. The default action is `list`. NAME is a VM's name, NAME@NODE if that is ambiguous, or at least four characters of its id.",
         [
-            ("novacron vm create web --image debian-12 --publish 8080:80", "create and start a VM"),
-            ("novacron vm", "list VMs"),
-            ("novacron vm console web", "open the serial console; Ctrl-] detaches"),
-            ("novacron vm stop web && novacron vm delete web", "stop and delete a VM"),
+            ("novacron vm create web --image debian-12 --publish 8080:80", ""),
+            ("novacron vm console web", ""),
+            ("novacron vm stop web && novacron vm delete web", ""),
         ],
     )
     for module in (

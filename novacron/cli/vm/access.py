@@ -77,7 +77,7 @@ def register(actions: Subparsers) -> None:
             ("novacron vm ssh web --user root uname -a", "one command"),
             ("novacron vm ssh web -L 5432:localhost:5432 -N", "a tunnel"),
         ],
-        {"0": "as ssh: the command's exit status, or 255 if the connection fails"},
+        {"0": "success; otherwise the command's status, or 255 if ssh fails"},
     )
     ssh.add_argument(
         "-l",
@@ -122,7 +122,7 @@ def register(actions: Subparsers) -> None:
             ("novacron vm exec web -- sh -c 'df -h | tail -n +2'", "with a shell"),
         ],
         {
-            "0": "the command's own exit status, or:",
+            "0": "success; any other status but 125 is the command's own",
             "1": "",
             str(
                 _EXIT_NOT_RUN

@@ -116,7 +116,7 @@ def register(actions: Subparsers) -> None:
         clone_vm,
         "Clone a VM",
         "Clone a VM from its current disks or from a snapshot. The clone has its own identity and MAC\naddress, and no published ports. It shares unchanged data with the original.",
-        [("novacron vm clone web web-2 --start", "clone and start")],
+        [("novacron vm clone web web-2 --start", "")],
     )
     clone.add_argument("name", metavar="NAME", help="VM name")
     clone.add_argument("new", type=parse_name, metavar="NEW", help="name of the clone")

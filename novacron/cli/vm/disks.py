@@ -28,7 +28,7 @@ def register(actions: Subparsers) -> None:
         "Add, resize and remove a VM's disks",
         "Add, resize and remove a VM's disks. `novacron vm show` lists them.",
         [
-            ("novacron vm disk add web data 100G", "add a disk"),
+            ("novacron vm disk add web data 100G", ""),
             ("novacron vm disk resize web root 40G", "grow the root disk"),
         ],
     )

@@ -27,13 +27,13 @@ def register(actions: Subparsers) -> None:
         "Migrate VMs to another node",
         "Migrate VMs and their disks to another node. Running VMs are migrated live, with a brief\ndowntime at the switch-over. If a migration fails, the VM stays on its source node.",
         [
-            ("novacron vm migrate web --to node-b", "migrate live"),
+            ("novacron vm migrate web --to node-b", ""),
             ("novacron vm migrate web --to node-b --dry-run", "check and estimate the duration"),
             (
                 "novacron vm migrate web --to node-b --by 18:00",
                 "throttle other traffic to finish by then",
             ),
-            ("novacron vm migrate web --cancel", "cancel the migration"),
+            ("novacron vm migrate web --cancel", ""),
         ],
     )
     migrate.add_argument("names", nargs="+", metavar="NAME", help="VM names")

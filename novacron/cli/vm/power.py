@@ -19,7 +19,9 @@ _FORCE_HELP = "power off immediately, without a guest shutdown"
 
 
 def register(actions: Subparsers) -> None:
-    _add_task_action(actions, "start", "Start VMs", "Start VMs.", "is running", "web db")
+    _add_task_action(
+        actions, "start", "Start VMs", "Start VMs and wait until they run.", "is running", "web db"
+    )
     stop = _add_task_action(
         actions,
         "stop",
@@ -58,10 +60,10 @@ def register(actions: Subparsers) -> None:
 
     for name, help, description in (
         ("pause", "Pause VMs", "Pause VMs. They keep their memory and use no CPU time."),
-        ("resume", "Resume paused VMs", "Resume paused VMs."),
+        ("resume", "Resume paused VMs", "Resume VMs from where they were paused."),
     ):
         action = add_node_action(
-            actions, name, pause_or_resume, help, description, [(f"novacron vm {name} web", help)]
+            actions, name, pause_or_resume, help, description, [(f"novacron vm {name} web", "")]
         )
         action.add_argument("names", nargs="+", metavar="NAME", help="VM names")
         add_quiet_option(action)
@@ -76,7 +78,7 @@ def _add_task_action(
         partial(_run_power_action, done=done),
         help,
         description,
-        [(f"novacron vm {name} {example}", help)],
+        [(f"novacron vm {name} {example}", "")],
     )
     parser.add_argument("names", nargs="+", metavar="NAME", help="VM names")
     add_task_options(parser)

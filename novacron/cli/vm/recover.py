@@ -35,7 +35,7 @@ def register(actions: Subparsers) -> None:
     choice = parser.add_mutually_exclusive_group()
     choice.add_argument("--no-start", action="store_true", help="do not start the VM")
     choice.add_argument(
-        "--forget", action="store_true", help="only unlist the VM, and keep its files"
+        "--forget", action="store_true", help="only remove the VM from `vm list`; keep its files"
     )
     add_task_options(parser)
 

@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from novacron.cli.actions import add_node_action, quote_segment
-from novacron.cli.client import ResourceMissingError, client_for
+from novacron.cli.client import NodeClient, ResourceMissingError, client_for
 from novacron.cli.output.progress import format_seconds, format_size
 from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.stored import Subparsers
 from novacron.cli.times import format_last_seen, format_time
 from novacron.cli.vm.create import format_port
+from novacron.errors import ApiError
 
 Vm = Mapping[str, Any]
 
 _COLUMNS = ("name", "state", "cpus", "memory", "address", "uptime")
+_NAMES_TIMEOUT_SECONDS = 3.0
 
 
 def register(actions: Subparsers) -> None:
@@ -27,10 +30,8 @@ def register(actions: Subparsers) -> None:
         "List VMs",
         "List the VMs of all nodes. ADDRESS is the first published port, or else the guest's own address.\nA node that does not respond within a second is reported, and its VMs are shown with their last\nknown state. With --json, `vms` holds the connected node's VMs and `elsewhere` the others.",
         [
-            ("novacron vm list", "a table"),
             ("novacron vm list --watch", "refresh until Ctrl-C"),
             ("novacron vm list --node node-b", "on one node only"),
-            ("novacron vm list --json | jq -r '.vms[].name'", "names on this node"),
             (
                 "novacron vm list --json | jq -r '.vms[], .elsewhere[] | .name'",
                 "names on all nodes",
@@ -46,7 +47,7 @@ def register(actions: Subparsers) -> None:
         "Show the details of a VM",
         "Show a VM's settings and state.",
         [
-            ("novacron vm show web", "human-readable"),
+            ("novacron vm show web", ""),
             ("novacron vm show web --json | jq .state", "for scripts"),
         ],
     )
@@ -148,10 +149,26 @@ def _format_address(vm: Vm) -> str | None:
 
 
 def show_vms(args: argparse.Namespace) -> int:
-    vm = client_for(args).get(f"vms/{quote_segment(args.name)}", "")
+    client = client_for(args)
+    vm = client.get(f"vms/{quote_segment(args.name)}", "")
     args.essence = {**vm, "uptime_seconds": None}
-    print(as_json(vm) if args.json else pairs(display_fields(vm)))
+    print(as_json(vm) if args.json else pairs(display_fields(_with_image_names(client, vm))))
     return 0
+
+
+def _with_image_names(client: NodeClient, vm: Vm) -> Vm:
+    """Replace the image ids in *vm* with names; an id stays if the node tells no name for it."""
+    ids = {vm["kernel"], vm["initrd"], *(disk["image"] for disk in vm["disks"])} - {None}
+    names: dict[str, str] = {}
+    # The second is for a VM on another node; it is slower, and older releases lack it.
+    for path in ("images", "cluster/images"):
+        if ids - names.keys():
+            with suppress(ApiError):
+                for image in client.get(path, timeout_seconds=_NAMES_TIMEOUT_SECONDS)["images"]:
+                    names |= {one["id"]: image["name"] for one in image.get("copies", [image])}
+    disks = [{**disk, "image": names.get(disk["image"], disk["image"])} for disk in vm["disks"]]
+    boot = {field: names.get(vm[field], vm[field]) for field in ("kernel", "initrd")}
+    return {"name": vm["name"], **vm, **boot, "disks": disks}
 
 
 def display_fields(vm: Vm) -> dict[str, Any]:

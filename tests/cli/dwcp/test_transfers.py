@@ -68,7 +68,7 @@ def test_help_is_not_taken_for_an_option_of_the_list(run: Run) -> None:
     status, out, _ = run("transfers", "--help")
     assert status == 0
     for action in ("list", "show", "watch", "pause", "resume", "cancel", "limit"):
-        assert f"\n    {action}" in out
+        assert f"\n  {action} " in out
 
 
 def test_one_is_shown_with_sizes_and_times_to_read(

@@ -106,8 +106,8 @@ def test_each_help_has_examples_and_exit_codes(
     shown = capsys.readouterr().out
     assert "examples:" in shown
     assert f"novacron {' '.join(arguments)}" in shown
-    assert "exit codes:" in shown
-    assert "--data-dir" in shown
+    assert "`novacron help options`: " in shown
+    assert "configuration, exit codes" in shown
     assert "--json" in shown
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Callable
 
 import pytest
@@ -106,6 +107,29 @@ def test_one_is_shown_with_units(run: Run, node: DataDirectory, rest: Answers) -
     for part in ("memory: 2.0 GiB", "publish: 127.0.0.1:8080 -> 80", "pid: 4711", "size: 20.0 GiB"):
         assert part in shown
     assert json.loads(run("vm", "show", "web", "--json", *at(node))[1])["pid"] == 4711
+
+
+def test_images_are_shown_by_name_or_else_by_id(
+    run: Run, node: DataDirectory, rest: Answers
+) -> None:
+    vm = vm_view(kernel="id-1", initrd="id-2")
+    vm["disks"][0]["image"] = "id-3"
+    rest.by_path[f"{VMS}/web"] = (200, vm)
+
+    def shown() -> list[str]:
+        status, out, err = run("vm", "show", "web", *at(node))
+        assert (status, err) == (0, "")
+        return re.findall(r"^(?:    image|kernel|initrd): +(.*)", out, re.MULTILINE)
+
+    rest.by_path["/api/v1/images"] = (403, {"detail": "denied"})
+    assert shown() == ["id-3", "id-1", "id-2"]
+    # An older node, which has no cluster/images.
+    rest.by_path["/api/v1/images"] = (200, {"images": [{"id": "id-1", "name": "vmlinuz"}]})
+    assert shown() == ["id-3", "vmlinuz", "id-2"]
+    elsewhere = {"id": "id-4", "name": "debian-12", "copies": [{"id": "id-4"}, {"id": "id-3"}]}
+    rest.by_path["/api/v1/cluster/images"] = (200, {"images": [elsewhere]})
+    assert shown() == ["debian-12", "vmlinuz", "id-2"]
+    assert json.loads(run("vm", "show", "web", "--json", *at(node))[1]) == vm
 
 
 def test_a_name_that_is_none_is_answered_by_the_node(
