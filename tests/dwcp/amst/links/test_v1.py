@@ -263,7 +263,7 @@ async def test_what_does_not_fit_the_link_is_a_mistake() -> None:
         with pytest.raises(LinkMisuseError):
             link.receive_object(0, 0, target, chunk_bytes=CHUNK)
         link.receive_object(1, 0, target, chunk_bytes=CHUNK)
-        with pytest.raises(LinkMisuseError, match="taken"):
+        with pytest.raises(LinkMisuseError, match="in use"):
             link.receive_object(1, 0, target, chunk_bytes=CHUNK)
         with pytest.raises(LinkMisuseError):
             link.receive_pipe(2, 0, window_bytes=0)
