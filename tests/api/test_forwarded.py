@@ -232,6 +232,14 @@ async def test_a_console_and_a_port_are_reached_through_another_node(pair: Pair)
     assert pair.on_record(pair.b, "vm.console")[0]["actor"].endswith("@a")
 
 
+async def test_events_are_followed_through_another_node(pair: Pair) -> None:
+    async with serving(pair.a.api()), opened(pair.a, "/nodes/b/events") as stream:
+        for name in ("web", "db"):
+            await trio.testing.wait_all_tasks_blocked()
+            pair.there.events.publish("vm", "1", name)
+            assert json.loads(await stream.get_message())["name"] == name
+
+
 async def test_files_go_both_ways_through_another_node(pair: Pair) -> None:
     async with serving(pair.a.api()):
         token = await pair.a.token(Role.OPERATOR)

@@ -65,7 +65,7 @@ def test_nodes_are_shown_with_what_is_to_be_known_of_them(
     assert cordoned == "a is cordoned: new disks"
     assert unknown == (f"b is unknown: last seen {format_time(1.7e9)}; seen by c, not by a")
     assert taken.endswith("no peer sees it; VMs now running on other nodes: db (c), web (a)")
-    assert doubtful.endswith("if it is off for good: novacron node remove e")
+    assert doubtful.endswith("permanently down: novacron node remove e")
 
 
 def test_a_node_of_the_last_release_is_asked_for_what_it_knows(
