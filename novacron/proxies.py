@@ -1,5 +1,4 @@
-"""Which HTTP proxy a connection takes, by curl's rules for ``http_proxy``, ``https_proxy``,
-``all_proxy`` and ``no_proxy``. :mod:`novacron.outbound` connects through it."""
+"""Selects an HTTP proxy by curl's rules for http_proxy, https_proxy, all_proxy and no_proxy."""
 
 from __future__ import annotations
 
@@ -14,11 +13,11 @@ from novacron.record import Record
 from novacron.text import unquote
 
 FROM_ENVIRONMENT = "env"
-"""The proxy setting that leaves the choice to the variables."""
+"""The proxy setting that defers to the environment variables."""
 
 _DEFAULT_PORTS = {"http": 1080, "https": 443}
 FALLBACK_PORT = 80
-"""Tried second for an ``http://`` proxy without a port: earlier releases took it for downloads."""
+"""Tried second for an ``http://`` proxy without a port; the default of earlier releases."""
 _VARIABLES = {
     # Not HTTP_PROXY: under CGI, a request's Proxy header sets it.
     "http": ("http_proxy", "all_proxy", "ALL_PROXY"),
@@ -27,13 +26,13 @@ _VARIABLES = {
 
 
 class ProxyError(OSError):
-    """The proxy failed, not the server behind it. The text names it, and never its password."""
+    """The proxy failed, not the server. The message never has its password."""
 
     def __init__(self, why: str, remedy: str, *, permanent: bool = False) -> None:
         super().__init__(why)
         self.remedy = remedy
         self.permanent = permanent
-        """Whether trying again is of no use."""
+        """Whether a retry is pointless."""
 
 
 class Proxy(Record):
@@ -42,7 +41,7 @@ class Proxy(Record):
     url: urls.Url
     port: int
     variable: str
-    """The variable that named it; empty if a setting did."""
+    """The environment variable it came from, if any."""
 
     @property
     def shown(self) -> str:
@@ -50,20 +49,22 @@ class Proxy(Record):
 
     @property
     def headers(self) -> dict[str, str]:
-        """For the proxy alone."""
         login = self.url.userinfo
         return {"Proxy-Authorization": urls.basic_authorization(login)} if login else {}
+
+    def tunnel_headers(self, authority: str) -> dict[str, str]:
+        return {"Host": authority, "User-Agent": "NovaCron", **self.headers}
 
     def __str__(self) -> str:
         return f"the proxy {self.shown}" + (f" (from {self.variable})" if self.variable else "")
 
 
 def parse(text: str, variable: str = "") -> Proxy:
-    """The proxy ``[http://][USER:PASSWORD@]HOST[:PORT]``. Raises ProxyError."""
+    """Parse ``[http://][USER:PASSWORD@]HOST[:PORT]``. Raises ProxyError."""
     try:
         if re.search("[/?#].*@", text.partition("://")[2] or text):
             # Otherwise a part of the password would be shown as the host or the port.
-            raise ValueError("its password needs %2F for /, %3F for ? and %23 for #")
+            raise ValueError("the password needs %2F for /, %3F for ? and %23 for #")
         url = urls.parse(text)
         url = url._replace(scheme=url.scheme or "http")
         if url.scheme not in _DEFAULT_PORTS:
@@ -71,7 +72,7 @@ def parse(text: str, variable: str = "") -> Proxy:
     except ValueError as exc:
         raise ProxyError(
             f"the proxy URL{variable and f' in {variable}'} is invalid: {exc}",
-            "write it like http://proxy.example:3128 or http://USER:PASSWORD@proxy.example:3128",
+            "use the form http://[USER:PASSWORD@]proxy.example:3128",
             permanent=True,
         ) from None
     return Proxy(url, url.port or _DEFAULT_PORTS[url.scheme], variable)
@@ -80,14 +81,9 @@ def parse(text: str, variable: str = "") -> Proxy:
 def select(
     setting: str | None, scheme: str, host: str, environ: Mapping[str, str] = os.environ
 ) -> Proxy | None:
-    """The proxy for a URL with *scheme* and *host*; None to connect directly.
+    """Return the proxy for *scheme* and *host*, if any. Raises ProxyError.
 
-    Args:
-      setting: A proxy's URL, :data:`FROM_ENVIRONMENT`, or nothing for no proxy. ``no_proxy`` also
-        overrules a URL, as it does ``curl --proxy``.
-
-    Raises:
-      ProxyError: the proxy's URL is invalid.
+    *setting* is a URL, ``env`` or empty. As in curl, ``no_proxy`` also overrides a URL.
     """
     if not setting or _is_exempt(host, environ):
         return None
@@ -100,9 +96,11 @@ def select(
 def select_for_download(
     scheme: str, host: str, port: int, environ: Mapping[str, str] = os.environ
 ) -> Proxy | None:
-    """As :func:`select` by the variables, and with what earlier releases took beyond curl: ``HTTP_PROXY``,
-    ``HOST:PORT`` in ``no_proxy``, ``https://`` for a proxy that tunnels without TLS, and a SOCKS proxy in
-    ``all_proxy``, which is ignored."""
+    """Select a download's proxy from the environment.
+
+    For compatibility, and unlike curl, this accepts ``HTTP_PROXY`` and ``HOST:PORT`` in ``no_proxy``,
+    tunnels through an ``https://`` proxy without TLS, and ignores SOCKS in ``all_proxy``.
+    """
     if _is_exempt(host, environ) or _is_exempt(join_address(host, port), environ):
         return None
     own = (f"{scheme}_proxy", f"{scheme.upper()}_PROXY")
@@ -116,7 +114,7 @@ def select_for_download(
 
 
 def unused_variable(scheme: str, host: str, environ: Mapping[str, str] = os.environ) -> str:
-    """For a direct connection that failed: the variable whose proxy curl would have taken, if any."""
+    """Return the proxy variable that curl would have used for *host*, if any."""
     if is_loopback(host) or _is_exempt(host, environ):
         return ""
     return _first_set(_VARIABLES[scheme], environ)[0]
@@ -125,18 +123,16 @@ def unused_variable(scheme: str, host: str, environ: Mapping[str, str] = os.envi
 def bypass_note(
     scheme: str, host: str, environ: Mapping[str, str] = os.environ, *, port: int | None = None
 ) -> str:
-    """For a failed connection that was to take a proxy and took none: why, if a variable says so.
-    *port*: that of a download, which ``no_proxy`` may name."""
+    """Explain why no proxy was used, if a variable is the cause. Only downloads pass *port*."""
     if _is_exempt(host, environ) or (port and _is_exempt(join_address(host, port), environ)):
         return f"no proxy was used, because no_proxy matches {host}"
     if scheme == "http" and environ.get("HTTP_PROXY"):
-        return "HTTP_PROXY was not used: as for curl, only http_proxy in lower case counts"
+        return "HTTP_PROXY was not used: like curl, only http_proxy in lower case is read"
     return ""
 
 
 def matches_no_proxy(host: str, no_proxy: str) -> bool:
-    """Whether *no_proxy* lists *host*: a name by itself or a domain above it, an IP address by itself
-    or a CIDR range. ``*`` counts only as the whole list, and an entry has no port."""
+    """Whether *no_proxy* is ``*`` or lists *host*, a parent domain or a CIDR range with it."""
     if no_proxy == "*":
         return True
     entries = no_proxy.replace(",", " ").lower().split()
@@ -151,7 +147,7 @@ def matches_no_proxy(host: str, no_proxy: str) -> bool:
         return any(name.endswith("." + one.removesuffix(".").removeprefix(".")) for one in entries)
     for entry in entries:
         with suppress(ValueError):
-            # curl takes a prefix length of 0 for none.
+            # curl ignores a prefix length of 0.
             if address in ipaddress.ip_network(entry.removesuffix("/0"), strict=False):
                 return True
     return False
@@ -162,7 +158,7 @@ def _is_exempt(host: str, environ: Mapping[str, str]) -> bool:
 
 
 def _first_set(names: tuple[str, ...], environ: Mapping[str, str]) -> tuple[str, str]:
-    """Name and value of the first of these variables that is not empty."""
+    """Return the name and value of the first non-empty variable."""
     for name in names:
         if value := unquote(environ.get(name, "")):
             return name, value

@@ -1,4 +1,4 @@
-"""http and https URLs, read as curl reads them. Nothing here resolves a name."""
+"""Parses http and https URLs as curl does, without DNS lookups."""
 
 from __future__ import annotations
 
@@ -9,33 +9,42 @@ from novacron.record import Record
 
 DEFAULT_PORTS = {"http": 80, "https": 443}
 
-# Texts, not compiled here: few commands need more than one of them.
+# Not precompiled, to keep command start-up fast.
 _URL = r"(?:([A-Za-z][A-Za-z0-9+.-]*)://)?(?:([^/?#]*)@)?([^/?#]*)([^?#]*)(?:\?([^#]*))?(?:#.*)?"
 _HOST_NAME = r"[^\s!\"$%&'()*+,:;<=>\\^`{|}]+"
 _IPV6 = r"[0-9A-Fa-f.]*(:[0-9A-Fa-f.]*){2,8}(%[\w.-]+)?"
 
 
 class Url(Record):
-    """A URL taken apart."""
+    """A parsed URL."""
 
     scheme: str
-    """In lower case; empty if the text had none."""
+    """In lower case; empty if omitted."""
     host: str
     """In lower case, without brackets."""
     port: int | None
-    """None if the text had none."""
+    """None if omitted."""
     path: str = ""
     query: str = ""
     userinfo: str = ""
-    """``USER:PASSWORD`` as it was written."""
+    """``USER:PASSWORD`` as written."""
 
     def __repr__(self) -> str:
         # The other parts may be secrets.
         return f"Url({self.scheme}://{join_address(self.host, self.port)})"
 
     @property
+    def display(self) -> str:
+        """The URL without login and query, which may hold credentials."""
+        return f"{self.scheme}://{join_address(self.host, self.port)}{self.path}"
+
+    @property
+    def authority(self) -> str:
+        return host_header(self.host, self.port or DEFAULT_PORTS[self.scheme], self.scheme)
+
+    @property
     def prefix(self) -> str:
-        """The path as the beginning of other paths: escaped, without dot segments or a final slash."""
+        """The path as a prefix: escaped, without dot segments or a trailing slash."""
         if not self.path.strip("/"):
             return ""
         from posixpath import normpath
@@ -44,46 +53,45 @@ class Url(Record):
 
 
 def parse(text: str) -> Url:
-    """``[SCHEME://][USER:PASSWORD@]HOST[:PORT][/PATH][?QUERY][#FRAGMENT]``.
+    """Parse ``[SCHEME://][USER:PASSWORD@]HOST[:PORT][/PATH][?QUERY][#FRAGMENT]``.
 
-    Raises:
-      ValueError: says what is wrong without repeating *text*, which may hold a password.
+    Raises ValueError, which omits *text* because it may hold a password.
     """
     text = text.strip().lstrip("\ufeff")
     found = re.fullmatch(_URL, text)
     if found is None or re.search(r"[\x00-\x20\x7f]", text):
-        raise ValueError("it contains a space or a control character")
+        raise ValueError("the URL contains a space or a control character")
     scheme, userinfo, authority, path, query = (part or "" for part in found.groups())
     host, written_port = partition_address(authority)
     if not host:
-        raise ValueError("it has no host")
+        raise ValueError("the host is missing")
     if ":" in host and not authority.startswith("["):
         raise ValueError("an IPv6 address needs brackets, as in [::1]")
     host = host.replace("%25", "%", 1)
     if "[" in host or "]" in host or not re.fullmatch(_IPV6 if ":" in host else _HOST_NAME, host):
-        raise ValueError("its host is neither a name nor an IP address")
+        raise ValueError("the host is neither a name nor an IP address")
     try:
         port = split_address(f"host:{written_port}")[1] if written_port else None
     except ValueError:
-        raise ValueError("its port is not a number between 1 and 65535") from None
+        raise ValueError("the port is not a number between 1 and 65535") from None
     name, percent, zone = host.partition("%")
     return Url(scheme.lower(), name.lower() + percent + zone, port, path, query, userinfo)
 
 
 def escape(target: str) -> str:
-    """A path and query as they are sent. What is escaped already stays so."""
+    """Percent-encode a path and query, keeping existing escapes."""
     from urllib.parse import quote
 
     return quote(target, safe="/?%:@!$&'()*+,;=~[]", errors="surrogateescape")
 
 
 def server_name(host: str) -> str:
-    """*host* as a certificate names it."""
+    """Return *host* as a TLS server name."""
     return host.partition("%")[0].removesuffix(".")
 
 
 def host_header(host: str, port: int, scheme: str = "") -> str:
-    """``host:port`` in ASCII, without the default port of *scheme*. Raises UnicodeError."""
+    """Return ``host:port`` in ASCII, without the default port of *scheme*. Raises UnicodeError."""
     name = host.partition("%")[0]
     if not name.isascii():
         name = name.encode("idna").decode()
@@ -91,7 +99,7 @@ def host_header(host: str, port: int, scheme: str = "") -> str:
 
 
 def basic_authorization(userinfo: str) -> str:
-    """The value of an Authorization header for ``USER:PASSWORD`` from a URL."""
+    """Return the Authorization header for a URL's ``USER:PASSWORD``."""
     from base64 import b64encode
     from urllib.parse import unquote_to_bytes
 

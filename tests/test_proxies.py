@@ -6,7 +6,6 @@ import os
 import socket
 import subprocess
 from collections.abc import Iterator
-from contextlib import closing
 
 import pytest
 
@@ -118,9 +117,9 @@ def test_a_proxy_without_a_port_is_also_sought_on_the_earlier_default(
         monkeypatch.setattr(proxies, "FALLBACK_PORT", earlier.port)
         closed.bind(("127.0.0.1", 0))
         proxy = proxies.parse("127.0.0.1")._replace(port=closed.getsockname()[1])
-        connection, _, _ = outbound.connect_for("a.test", 80, "/", None, proxy, 60)
-        with closing(connection):
-            assert connection.sock.getpeername()[1] == earlier.port
+        earlier.refusal = 200
+        with outbound.dial("a.test", 80, proxy, 60) as connection:
+            assert connection.getpeername()[1] == earlier.port
 
 
 def test_a_download_that_no_proxy_names_with_its_port_does_not_blame_another_variable() -> None:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from email.utils import parsedate_to_datetime
 
-from novacron.outbound import utc
+from novacron.outbound import format_utc
 
 _NO_CHECK_TIME = 0x200000
 """OpenSSL's X509_V_FLAG_NO_CHECK_TIME."""
@@ -53,15 +53,15 @@ def explain(start: float, end: float, now: float, node_time: float | None) -> tu
     if start <= now <= end:
         dates = "the CA certificate has expired or is not yet valid"
     elif now < start:
-        dates = f"the node's certificate is not valid until {utc(start)}"
+        dates = f"the node's certificate is not valid until {format_utc(start)}"
     else:
-        dates = f"the node's certificate expired at {utc(end)}"
-    why = f"{dates}; this host's clock reads {utc(now)}"
+        dates = f"the node's certificate expired at {format_utc(end)}"
+    why = f"{dates}; this host's clock reads {format_utc(now)}"
     if node_time is None:
         return why, COMPARE_CLOCKS
     if abs(node_time - now) > _CLOCK_TOLERANCE_SECONDS:
         return (
-            f"{why}, but the node's clock reads {utc(node_time)}",
+            f"{why}, but the node's clock reads {format_utc(node_time)}",
             "correct the wrong clock: timedatectl set-ntp true",
         )
     why += ", as does the node's"

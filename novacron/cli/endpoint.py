@@ -244,7 +244,7 @@ class Endpoint:
                 remedy=remedy,
             )
         host = split_address(self.address)[0]
-        why = outbound.reason(exc, host, timeout_seconds)
+        why = outbound.describe_error(exc, host, timeout_seconds)
         remedy = "check that the node is running, or give its REST address with --address"
         if isinstance(exc, socket.gaierror | UnicodeError):
             remedy = "check the host name, and this host's DNS settings"
@@ -261,7 +261,7 @@ class Endpoint:
         """Return the cause and remedy of a failed TLS handshake."""
         from novacron import outbound
 
-        if outbound.is_about_dates(exc):
+        if outbound.is_validity_error(exc):
             from novacron.cli.certificate_dates import COMPARE_CLOCKS, diagnose
 
             found = diagnose(
@@ -269,7 +269,7 @@ class Endpoint:
                 lambda: self._connect(context, _CONNECT_TIMEOUT_SECONDS),
                 f"{self.prefix}/livez",
             )
-            return found or (outbound.reason(exc, self.address, 0), COMPARE_CLOCKS)
+            return found or (outbound.describe_error(exc, self.address, 0), COMPARE_CLOCKS)
         if message := getattr(exc, "verify_message", ""):
             if getattr(exc, "verify_code", 0) in _NAME_MISMATCH:
                 return message, "use an address that is listed in the certificate"

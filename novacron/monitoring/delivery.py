@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import http.client
 import re
 import ssl
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from string import punctuation
 from urllib.parse import quote
@@ -66,27 +66,23 @@ def tls_context(ca_certificate: str | None) -> ssl.SSLContext:
     return context
 
 
-async def deliver(send: Callable[[], None], server: str, key: str) -> None:
-    """Run the blocking *send* in a thread, with a timeout. Raises DeliveryError."""
+async def deliver(send: Callable[[], Awaitable[None]], server: str, key: str) -> None:
+    """Run *send* with a timeout. Raises DeliveryError."""
     why, remedy = f"no response within {TIMEOUT_SECONDS:g} s", _CHECK_SERVER
     with trio.move_on_after(TIMEOUT_SECONDS):
         try:
-            await trio.to_thread.run_sync(send, abandon_on_cancel=True)
-            return
-        except (OSError, ValueError, http.client.HTTPException) as exc:
-            why, remedy = _explain_failure(exc, host_of(server))
+            return await send()
+        except (OSError, ValueError) as exc:
+            why, remedy = _explain_failure(exc, host_of(server), TIMEOUT_SECONDS)
     raise DeliveryError(f"cannot send to {server}", why=why, remedy=remedy, key=key)
 
 
-def _explain_failure(
-    exc: BaseException, host: str, timeout_seconds: float = TIMEOUT_SECONDS
-) -> tuple[str, str]:
+def _explain_failure(exc: Exception, host: str, timeout_seconds: float) -> tuple[str, str]:
     """Return the cause and the remedy for a failed delivery."""
-    why = outbound.reason(exc, host, timeout_seconds)
-    if outbound.is_about_dates(exc):
+    why = outbound.describe_error(exc, host, timeout_seconds)
+    if outbound.is_validity_error(exc):
         return why, "check this host's clock (timedatectl); if it is right, renew that certificate"
     if isinstance(exc, ssl.SSLCertVerificationError):
-        why = f"the server's certificate is not trusted ({exc.verify_message})"
         return why, "check the server's name, or set monitoring.ca_certificate"
     return why, _CHECK_SERVER
 
@@ -125,54 +121,45 @@ class Endpoint:
 
     async def post(self, body: bytes, content_type: str) -> None:
         """Post *body* without following redirects. Raises DeliveryError, SecretReferenceError."""
+        await trio.to_thread.run_sync(import_module, "novacron.http.client")
         await deliver(partial(self._post, body, content_type), self.name, self._key)
 
-    def _post(self, body: bytes, content_type: str) -> None:
+    def _prepare(self) -> tuple[urls.Url, dict[str, str], ssl.SSLContext | None]:
+        """Return the URL, headers and TLS context. Blocks on the disk."""
         what, key = f"cannot send to {self.name}", self._key
         written = self._url if self._url.startswith("http") else read_secret_line(self._url, key)
         if not re.fullmatch(URL, written):
             raise DeliveryError(what, why="the value is not an http:// or https:// URL", key=key)
-        url = urls.parse(written)
+        url, headers = urls.parse(written), {"User-Agent": f"novacron/{__version__}"}
+        if self._authorization:
+            login = read_secret_line(self._authorization, f"{key}_authorization")
+            headers["Authorization"] = login if " " in login else f"Bearer {login}".strip()
+        return url, headers, self._tls_context() if url.scheme == "https" else None
+
+    async def _post(self, body: bytes, content_type: str) -> None:
+        from novacron.http.client import Connection
+
+        url, headers, tls = await trio.to_thread.run_sync(self._prepare, abandon_on_cancel=True)
+        headers |= {"Content-Type": content_type, "Content-Length": str(len(body))}
         path = url.path or "/"
         if self._path:
             path = path.rstrip("/").removesuffix(self._path) + self._path
-        headers = {"Content-Type": content_type, "User-Agent": f"novacron/{__version__}"}
-        login_key = f"{key}_authorization"
-        if self._authorization:
-            login = read_secret_line(self._authorization, login_key)
-            headers["Authorization"] = login if " " in login else f"Bearer {login}"
         target = quote(f"{path}?{url.query}".removesuffix("?"), safe=punctuation)
-        connection, target, routing, proxy = self._connect(url, target)
-        with closing(connection):
-            connection.sock.settimeout(TIMEOUT_SECONDS)
-            connection.request("POST", target, body, headers | routing)
-            with connection.getresponse() as answer:
-                answer.read(MAX_RESPONSE_BYTES)
-        party = "the server"
-        if proxy is not None and url.scheme == "http":
-            if answer.status == 407:
-                raise self._proxy_failure(outbound.proxy_refusal(proxy, 407, self.name))
-            # Without a tunnel, the responses of proxy and server look alike.
-            party = f"{proxy} or the server"
-        why = f"{party} responded with {outbound.status_text(answer.status)}"
-        error = DeliveryError if self._retries(answer.status) else RejectedError
-        if answer.status in (401, 403):
-            raise error(what, why=why, remedy="check the credentials", key=login_key)
-        if answer.status >= 300:
-            raise error(what, why=why, remedy="check the URL, and that server's log", key=key)
-
-    def _connect(
-        self, url: urls.Url, target: str
-    ) -> tuple[http.client.HTTPConnection, str, dict[str, str], proxies.Proxy | None]:
-        """Connect to *url*; return the connection, request target, headers and proxy."""
-        tls = self._tls_context() if url.scheme == "https" else None
-        port, seconds = url.port or urls.DEFAULT_PORTS[url.scheme], TIMEOUT_SECONDS * _CONNECT_SHARE
-        proxy = None
+        what, key = f"cannot send to {self.name}", self._key
+        proxy, seconds = None, TIMEOUT_SECONDS * _CONNECT_SHARE
         try:
             proxy = proxies.select(self._proxy, url.scheme, url.host)
-            return *outbound.connect_for(url.host, port, target, tls, proxy, seconds), proxy
+            async with aclosing(Connection(url, proxy, seconds)) as connection:
+                await connection.open(tls)
+                connection.timeout_seconds = TIMEOUT_SECONDS
+                status, _ = await connection.request("POST", target, headers, body)
+                unread = MAX_RESPONSE_BYTES
+                with suppress(outbound.ProtocolError):  # The status decides.
+                    while unread > 0 and (data := await connection.read()):
+                        unread -= len(data)
         except proxies.ProxyError as exc:
-            raise self._proxy_failure(exc) from exc
+            key = "monitoring.proxy"
+            raise DeliveryError(what, why=str(exc), remedy=exc.remedy, key=key) from exc
         except (OSError, UnicodeError) as exc:
             why, remedy = _explain_failure(exc, url.host, seconds)
             if proxy is not None:
@@ -182,9 +169,15 @@ class Endpoint:
             elif not self._proxy and (variable := proxies.unused_variable(url.scheme, url.host)):
                 why += f"; the proxy in {variable} was not used"
                 remedy += "; to use that proxy, set monitoring.proxy to env"
-            raise DeliveryError(
-                f"cannot send to {self.name}", why=why, remedy=remedy, key=self._key
-            ) from exc
+            raise DeliveryError(what, why=why, remedy=remedy, key=key) from exc
+        # Without a tunnel, the responses of proxy and server look alike.
+        party = f"{proxy} or the server" if proxy and not tls else "the server"
+        why = f"{party} responded with {outbound.status_text(status)}"
+        error = DeliveryError if self._retries(status) else RejectedError
+        if status in (401, 403):
+            raise error(what, why=why, remedy="check the credentials", key=f"{key}_authorization")
+        if status >= 300:
+            raise error(what, why=why, remedy="check the URL, and that server's log", key=key)
 
     def _tls_context(self) -> ssl.SSLContext:
         """Return the TLS context, cached until the CA file changes."""
@@ -192,8 +185,3 @@ class Endpoint:
         if self._tls is None or stamp != self._ca_stamp:
             self._tls, self._ca_stamp = tls_context(self._ca_certificate), stamp
         return self._tls
-
-    def _proxy_failure(self, exc: proxies.ProxyError) -> DeliveryError:
-        return DeliveryError(
-            f"cannot send to {self.name}", why=str(exc), remedy=exc.remedy, key="monitoring.proxy"
-        )

@@ -325,7 +325,7 @@ def test_the_server_is_imported_when_it_serves_and_no_framework_ever() -> None:
     script = (
         "import sys, json; import novacron.api, novacron.monitoring, novacron.http; "
         "heavy = ['fastapi', 'starlette', 'h11', 'h2', 'prometheus_client', 'asyncio', 'pydantic.v1']; "
-        "heavy += ['opentelemetry', 'promql_parser', 'smtplib']; "
+        "heavy += ['opentelemetry', 'promql_parser', 'smtplib', 'httpcore']; "
         "print(json.dumps([m for m in heavy if m in sys.modules])); "
         "novacron.http.preload_imports(); "
         "from novacron.api.rest.router import Router; Router(None); "

@@ -131,7 +131,8 @@ async def test_mail_is_sent_after_a_login_and_text_stays_text(
     try:
         write_private(tmp_path / "password", b"outdated-password")
         assert not await mail.send([DOWN])
-        assert "refuses the user or the password" in mail.view()["error"]
+        assert "[monitoring.alerts.mail.password]" in mail.view()["error"]
+        assert "rejected" in mail.view()["error"]
         (tmp_path / "password").write_text("mail-password\n")
         assert await mail.send([DOWN])
     finally:
@@ -150,7 +151,7 @@ async def test_mail_is_sent_after_a_login_and_text_stays_text(
         ("alerts.webhook=chat/hook", "http://"),
         ("alerts.alertmanagers=manager:9093", "http(s)://"),
         ("alerts.mail.server=mail:25", "monitoring.alerts.mail.to"),
-        ("alerts.mail.sender=me", "no mail address"),
+        ("alerts.mail.sender=me", "email address"),
     ],
 )
 def test_a_receiver_that_cannot_work_is_refused_in_the_configuration(

@@ -88,7 +88,7 @@ def _connect(host: str, port: int, address: str) -> socket.socket:
     try:
         return socket.create_connection((host, port), CONNECT_TIMEOUT_SECONDS)
     except (OSError, UnicodeError) as exc:
-        why, key = outbound.reason(exc, host, CONNECT_TIMEOUT_SECONDS), ""
+        why, key = outbound.describe_error(exc, host, CONNECT_TIMEOUT_SECONDS), ""
         if isinstance(exc, TimeoutError):
             why = f"connection timed out after {CONNECT_TIMEOUT_SECONDS:g} s"
             remedy = "check the address and any firewall between the two hosts"

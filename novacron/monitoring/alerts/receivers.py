@@ -190,7 +190,8 @@ class Mail(Receiver):
 
     async def _send(self, alerts: Sequence[Alert]) -> None:
         server, key = self._settings.alerts.mail.server, "monitoring.alerts.mail.server"
-        await delivery.deliver(partial(self._send_mail, alerts), str(server), key)
+        send = partial(trio.to_thread.run_sync, self._send_mail, alerts, abandon_on_cancel=True)
+        await delivery.deliver(send, str(server), key)
 
     def _message(self, alerts: Sequence[Alert]) -> EmailMessage:
         mail, message = self._settings.alerts.mail, EmailMessage()

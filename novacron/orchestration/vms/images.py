@@ -242,9 +242,9 @@ class Images:
             name=name,
             kind=request.kind,
             sha256=store.read_sha256(request.sha256) if request.sha256 else "",
-            url=address.shown,
+            url=address.display,
             pool=request.pool,
-            needs_credentials=address.has_credentials,
+            needs_credentials=bool(address.userinfo or address.query),
         )
         task = await self._tasks.enqueue(
             arguments, name, caller=caller, attempts=MAX_DOWNLOAD_ATTEMPTS, resumes=True
@@ -262,10 +262,10 @@ class Images:
             address = parse(url)
         except VmInvalidError:
             return task.model_copy(update={"arguments": task.arguments | {"url": ""}})
-        if not address.has_credentials:
+        if not (address.userinfo or address.query):
             return task
         self._secret_urls[task.id] = url
-        scrubbed = {"url": address.shown, "needs_credentials": True}
+        scrubbed = {"url": address.display, "needs_credentials": True}
         return task.model_copy(update={"arguments": task.arguments | scrubbed})
 
     # --- Tasks -----------------------------------------------------------------------------------

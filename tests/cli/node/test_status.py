@@ -249,7 +249,7 @@ def test_something_that_is_no_node_is_recognised(
 
 def test_an_address_that_can_be_none_is_said_to_be_that(run: Run, node: DataDirectory) -> None:
     err = fails(run, "--address", "http://a..example:7400", *at(node))
-    assert "it is no host name" in err
+    assert "invalid host name" in err
 
 
 def test_what_a_node_says_moves_no_cursor(run: Run, node: DataDirectory, rest: Answers) -> None:

@@ -251,7 +251,7 @@ def test_an_answer_nested_without_end_is_no_answer(
 
 def test_a_host_that_can_have_no_address_is_none(holder: Holder) -> None:
     for host in ("a..example", "a" * 70 + ".example"):
-        with pytest.raises(AuthorityUnreachableError, match="it is no host name"):
+        with pytest.raises(AuthorityUnreachableError, match="invalid host name"):
             request_join(host, 7400, token_of(holder), REQUEST, now=time.time)
 
 

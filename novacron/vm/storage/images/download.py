@@ -1,26 +1,20 @@
-"""Resumable image downloads over HTTP.
-
-http.client blocks, so each chunk is fetched in a worker thread; cancellation shuts the connection
-down, which ends the thread.
-"""
+"""Resumable image downloads over HTTP."""
 
 from __future__ import annotations
 
 import contextlib
-import http.client
 import ipaddress
 import re
-import socket
 import ssl
 import urllib.parse
-from typing import Self
+from importlib import import_module
+from typing import TYPE_CHECKING
 
 import trio
 
 from novacron import outbound, proxies, urls
-from novacron.address import join_address
-from novacron.record import Record
 from novacron.units import MIB
+from novacron.urls import Url
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 from novacron.vm.storage.images.incoming import (
     SPACE_CHECK_INTERVAL_BYTES,
@@ -30,6 +24,9 @@ from novacron.vm.storage.images.incoming import (
     writing,
 )
 from novacron.vm.storage.pools import Pool, Pools
+
+if TYPE_CHECKING:
+    from novacron.http.client import Connection
 
 IDLE_TIMEOUT_SECONDS = 30.0
 MAX_STALLED_ATTEMPTS = 5
@@ -42,79 +39,52 @@ CHUNK_BYTES = 4 * MIB
 RETRYABLE_STATUSES = {408, 425, 429, 500, 502, 503, 504}
 
 
-class DownloadUrl(Record):
-    """A parsed URL. Only ``shown`` may be displayed or stored."""
-
-    scheme: str
-    host: str
-    port: int
-    target: str
-    login: str
-    shown: str
-
-    @property
-    def has_credentials(self) -> bool:
-        """Whether the URL has a login, or a query, which may be a signature."""
-        return bool(self.login) or "?" in self.target
-
-
-def parse(url: str) -> DownloadUrl:
+def parse(text: str) -> Url:
     """Parse a download URL. Raises VmInvalidError unless it is http or https."""
-    url = url.strip().strip("<>\"'")
-    try:
-        parts = urls.parse(url)
-        parts.host.encode("idna")
-        target = urls.escape((parts.path or "/") + (parts.query and f"?{parts.query}"))
-        login = parts.userinfo and urls.basic_authorization(parts.userinfo)
-    except ValueError:
-        raise _invalid_url_error() from None
-    if parts.scheme not in urls.DEFAULT_PORTS:
-        raise _invalid_url_error()
-    # A signed URL has its credentials in the query.
-    shown = f"{parts.scheme}://{join_address(parts.host, parts.port)}{parts.path}"
-    port = parts.port or urls.DEFAULT_PORTS[parts.scheme]
-    return DownloadUrl(parts.scheme, parts.host, port, target, login, shown)
-
-
-def _invalid_url_error() -> VmInvalidError:
+    with contextlib.suppress(ValueError):
+        text.encode(errors="surrogateescape")
+        url = urls.parse(text.strip().strip("<>\"'"))
+        if url.scheme in urls.DEFAULT_PORTS and url.host.encode("idna"):
+            return url
     # The URL is not echoed: it may hold a password.
-    return VmInvalidError(
+    raise VmInvalidError(
         "invalid image URL",
         why="the URL must start with http:// or https:// and a host, and contain no spaces",
         remedy="use a URL such as https://example.com/debian.qcow2",
     )
 
 
-def follow_redirect(here: DownloadUrl, location: str, *, verified: bool) -> DownloadUrl:
+def follow_redirect(here: Url, location: str, *, verified: bool) -> Url:
     """Return the target of a redirect. Credentials are passed on only to the same server.
 
     Raises VmInvalidError: it is not HTTP(S), or leaves https without a SHA-256 to verify.
     """
-    base = f"{here.scheme}://{_authority(here)}{here.target}"
-    # Servers send spaces and UTF-8 unescaped, which http.client has read as ISO-8859-1.
+    base = f"{here.scheme}://{here.authority}{_target(here)}"
+    # Servers send spaces and UTF-8 unescaped, which the client decodes as ISO-8859-1.
     location = re.sub(r"[ \x80-\xff]", lambda found: f"%{ord(found[0]):02X}", location.strip())
     try:
         there = parse(urllib.parse.urljoin(base, location))
     except (VmInvalidError, ValueError):
-        raise VmInvalidError(
-            f"cannot download {here.shown}",
-            why="the server redirects to a URL that is neither http nor https",
-            remedy="use the image's direct URL",
-        ) from None
+        why = "the server redirects to a URL that is neither http nor https"
+        raise _error(here, why, "use the image's direct URL") from None
     if here.scheme == "https" and there.scheme == "http" and not verified:
-        raise VmInvalidError(
-            f"cannot download {here.shown}",
-            why=f"the server redirects from https to {there.shown}, which is open to tampering",
-            remedy="also pass the image's SHA-256, or use another server",
-        )
-    if not there.login and there[:3] == here[:3]:
-        there = there._replace(login=here.login)
+        why = f"the server redirects from https to {there.display}, which is open to tampering"
+        raise _error(here, why, "also pass the image's SHA-256, or use another server")
+    if not there.userinfo and _same_server(here, there):
+        return there._replace(userinfo=here.userinfo)
     return there
 
 
-def _authority(address: DownloadUrl) -> str:
-    usual = urls.DEFAULT_PORTS[address.scheme]
-    return join_address(address.host, None if address.port == usual else address.port)
+def _target(url: Url) -> str:
+    return urls.escape((url.path or "/") + (url.query and f"?{url.query}"))
+
+
+def _same_server(a: Url, b: Url) -> bool:
+    return (a.scheme, a.authority) == (b.scheme, b.authority)
+
+
+def _error(url: Url, why: str, remedy: str) -> VmInvalidError:
+    return VmInvalidError(f"cannot download {url.display}", why=why, remedy=remedy)
 
 
 class _RetryableError(Exception):
@@ -126,179 +96,125 @@ class _RetryableError(Exception):
 
 
 class _Transfer:
-    """One download, resumed over as many connections as needed. All methods but ``abort`` block."""
+    """One download, resumed over as many connections as needed."""
 
-    def __init__(self, address: DownloadUrl, verified: bool) -> None:
-        self._start = address
+    def __init__(self, url: Url, verified: bool, writer: Writer) -> None:
+        self._start = self._current = url
         self._verified = verified
-        self._connection: http.client.HTTPConnection | None = None
-        self._response: http.client.HTTPResponse | None = None
-        self._socket: socket.socket | None = None
-        self._current = address
-        """Where the last request went, after redirects."""
+        self._writer = writer
+        self._connection: Connection | None = None
         self._proxy: proxies.Proxy | None = None
-        self._aborted = False
         self._validator = ""
         self.size = 0
         """The file's total bytes; 0 if the server does not report them."""
-        self.from_start = True
 
-    def connect(self, offset: int) -> Self:
-        """Request the file from *offset*. Sets ``from_start`` if the server restarts it."""
-        try:
-            return self._connect(offset)
-        finally:
-            if self._aborted:  # the caller has abandoned this thread
-                self.close()
-
-    def _connect(self, offset: int) -> Self:
-        self.close()
-        here = self._start
+    async def connect(self) -> None:
+        """Request the rest of the file, following redirects."""
+        self._current = self._start
         for _ in range(MAX_REDIRECTS + 1):
-            answer = self._request(here, offset)
-            if answer.status not in (301, 302, 303, 307, 308):
-                break
-            here = follow_redirect(here, answer.getheader("Location", ""), verified=self._verified)
-            self.close()
-        else:
-            raise self._download_error(f"more than {MAX_REDIRECTS} redirects", "use another URL")
-        self._check_response(answer, offset)
-        return self
+            await self.aclose()
+            status, headers = await self._request(self._current)
+            if status not in (301, 302, 303, 307, 308):
+                return await self._accept_response(status, headers)
+            location = headers.get("location", "")
+            self._current = follow_redirect(self._current, location, verified=self._verified)
+        raise _error(self._start, f"more than {MAX_REDIRECTS} redirects", "use another URL")
 
-    def _request(self, here: DownloadUrl, offset: int) -> http.client.HTTPResponse:
-        headers = {"Accept": "*/*", "Accept-Encoding": "identity", "User-Agent": "NovaCron"}
-        if here.login:
-            headers["Authorization"] = here.login
-        if offset:
-            headers["Range"] = f"bytes={offset}-"
+    async def _request(self, here: Url) -> tuple[int, dict[str, str]]:
+        client = await trio.to_thread.run_sync(import_module, "novacron.http.client")
+        headers = {"Accept": "*/*", "User-Agent": "NovaCron"}
+        if here.userinfo:
+            headers["Authorization"] = urls.basic_authorization(here.userinfo)
+        if self._writer.size:
+            headers["Range"] = f"bytes={self._writer.size}-"
             if self._validator:
                 headers["If-Range"] = self._validator
-        self._current = here
+        port = here.port or urls.DEFAULT_PORTS[here.scheme]
         try:
             # Selected again after each redirect, which may lead into or out of no_proxy.
-            self._proxy = proxies.select_for_download(here.scheme, here.host, here.port)
+            self._proxy = proxies.select_for_download(here.scheme, here.host, port)
             if self._proxy is not None:
                 # Only the proxy knows a name's address, but a literal one can be refused here.
                 with contextlib.suppress(ValueError):
-                    _refuse_link_local(here.host, here)
-            tls = ssl.create_default_context() if here.scheme == "https" else None
-            self._connection, target, routing = outbound.connect_for(
-                here.host, here.port, here.target, tls, self._proxy, IDLE_TIMEOUT_SECONDS
-            )
-            self._socket = self._connection.sock
-            _refuse_link_local(self._socket.getpeername()[0], here)
-            if self._aborted:
-                raise _RetryableError("the download was cancelled")
-            self._connection.request("GET", target, headers=headers | routing)
-            self._response = self._connection.getresponse()
-            return self._response
+                    self._refuse_link_local(here.host)
+            self._connection = client.Connection(here, self._proxy, IDLE_TIMEOUT_SECONDS)
+            await self._connection.open(check_peer=self._refuse_link_local)
+            return await self._connection.request("GET", _target(here), headers)
         except proxies.ProxyError as exc:
             if exc.permanent:
-                raise self._download_error(str(exc), exc.remedy) from exc
+                raise _error(self._start, str(exc), exc.remedy) from exc
             raise _RetryableError(str(exc), exc.remedy) from exc
         except ssl.SSLCertVerificationError as exc:
-            raise self._download_error(
-                self._describe_error(exc),
-                "check the node's clock (timedatectl); if it is right, use another server"
-                if outbound.is_about_dates(exc)
-                else "install the server's CA certificate on this host, or use another server",
-            ) from exc
-        except (OSError, http.client.HTTPException) as exc:
+            remedy = "install the server's CA certificate on this host, or use another server"
+            if outbound.is_validity_error(exc):
+                remedy = "check the node's clock (timedatectl); if it is right, use another server"
+            raise _error(self._start, self._describe_error(exc), remedy) from exc
+        except OSError as exc:
             why = self._describe_error(exc)
-            note = proxies.bypass_note(here.scheme, here.host, port=here.port)
-            if self._proxy is None and note:
+            if not self._proxy and (note := proxies.bypass_note(here.scheme, here.host, port=port)):
                 why += f"; {note}"
             raise _RetryableError(why) from exc
 
     def _describe_error(self, exc: BaseException) -> str:
-        why = outbound.reason(exc, self._current.host, IDLE_TIMEOUT_SECONDS)
-        if self._current[:3] != self._start[:3]:
-            why = f"after a redirect to {_authority(self._current)}: {why}"
+        why = outbound.describe_error(exc, self._current.host, IDLE_TIMEOUT_SECONDS)
+        if not _same_server(self._current, self._start):
+            why = f"after a redirect to {self._current.authority}: {why}"
         return f"{why} (through {self._proxy})" if self._proxy else why
 
-    def _check_response(self, answer: http.client.HTTPResponse, offset: int) -> None:
-        status, here = answer.status, self._current
-        party = "the server" if here[:3] == self._start[:3] else f"the server {_authority(here)}"
+    async def _accept_response(self, status: int, headers: dict[str, str]) -> None:
+        here, offset = self._current, self._writer.size
+        party = "the server" if _same_server(here, self._start) else f"the server {here.authority}"
         if self._proxy is not None and here.scheme == "http":
-            if status == 407:
-                refusal = outbound.proxy_refusal(self._proxy, status, _authority(here))
-                raise self._download_error(str(refusal), refusal.remedy)
             # Without a tunnel, proxy and server responses look alike.
             party = f"{self._proxy} or {party}"
-        answered = f"{party} returned {outbound.status_text(status)}"
+        why = f"{party} returned {outbound.status_text(status)}"
         if status in RETRYABLE_STATUSES:
-            raise _RetryableError(answered)
+            raise _RetryableError(why)
         if status == 206 and offset:
-            found = re.fullmatch(r"bytes (\d+)-\d+/(\d+|\*)", answer.getheader("Content-Range", ""))
+            found = re.fullmatch(r"bytes (\d+)-\d+/(\d+|\*)", headers.get("content-range", ""))
             if found is None or int(found[1]) != offset:
                 raise _RetryableError("the server sent the wrong byte range")
             if found[2] != "*":
                 self.size = int(found[2])
-            self.from_start = False
         elif status == 200:
-            length = answer.getheader("Content-Length", "")
-            self.size = int(length) if length.isdigit() else 0
-            self.from_start = True
-            etag = answer.getheader("ETag", "")
-            self._validator = (
-                etag if etag.startswith('"') else answer.getheader("Last-Modified", "")
-            )
+            self.size = int(headers.get("content-length", 0))
+            etag = headers.get("etag", "")
+            self._validator = etag if etag.startswith('"') else headers.get("last-modified", "")
+            await trio.to_thread.run_sync(self._writer.restart)
         elif status == 416 and offset:
             raise _RetryableError(f"the server has no more than {offset} bytes")
         elif status in (401, 403, 407):
-            raise self._download_error(
-                answered,
-                "add credentials to the URL (https://USER:PASSWORD@HOST/…), or use another URL",
-            )
+            remedy = "add credentials to the URL (https://USER:PASSWORD@HOST/…), or use another URL"
+            raise _error(self._start, why, remedy)
         else:
-            raise self._download_error(answered, "correct the URL")
+            raise _error(self._start, why, "correct the URL")
 
-    def copy_chunk(self, writer: Writer) -> bool:
-        """Copy the next chunk of the download to *writer*; return False at the end."""
-        assert self._response is not None
-        copied = 0
-        while copied < CHUNK_BYTES:
-            try:
-                data = self._response.read(MIB)
-            except (OSError, http.client.HTTPException, ValueError, AttributeError) as exc:
-                raise _RetryableError(self._describe_error(exc)) from exc
-            if not data:
-                if self._aborted or writer.size < self.size:
-                    raise _RetryableError(
-                        f"the connection closed after {writer.size} of {self.size} bytes"
-                    )
-                return False
-            writer.write(data)
-            copied += len(data)
-        return True
+    async def copy_chunk(self) -> bool:
+        """Write the next chunk of the download; return False at the end."""
+        assert self._connection is not None
+        writer, chunk, failure = self._writer, bytearray(), None
+        try:
+            while len(chunk) < CHUNK_BYTES and (data := await self._connection.read()):
+                chunk += data
+        except OSError as exc:
+            failure = exc
+        await trio.to_thread.run_sync(writer.write, chunk)
+        if len(chunk) >= CHUNK_BYTES:
+            return True
+        if writer.size < self.size and isinstance(failure, outbound.ProtocolError | None):
+            raise _RetryableError(f"the connection closed after {writer.size} of {self.size} bytes")
+        if failure:
+            raise _RetryableError(self._describe_error(failure)) from failure
+        return False
 
-    def abort(self) -> None:
-        """Shut the connection down, so that a read in another thread returns."""
-        self._aborted = True
-        if self._socket is not None:
-            with contextlib.suppress(OSError):
-                # Bypass SSLSocket.shutdown, which is not thread-safe.
-                socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
-
-    def close(self) -> None:
-        if self._response is not None:
-            self._response.close()
-            self._response = None
+    async def aclose(self) -> None:
         if self._connection is not None:
-            self._connection.close()
-            self._connection = None
+            await self._connection.aclose()
 
-    def _download_error(self, why: str, remedy: str) -> VmInvalidError:
-        return VmInvalidError(f"cannot download {self._start.shown}", why=why, remedy=remedy)
-
-
-def _refuse_link_local(address: str, here: DownloadUrl) -> None:
-    if is_link_local(address):
-        raise VmInvalidError(
-            f"cannot download {here.shown}",
-            why="the address is link-local, where cloud metadata services expose secrets",
-            remedy="use another address of the server",
-        )
+    def _refuse_link_local(self, address: str) -> None:
+        if is_link_local(address):
+            why = "the address is link-local, where cloud metadata services expose secrets"
+            raise _error(self._current, why, "use another address of the server")
 
 
 def is_link_local(address: str) -> bool:
@@ -324,80 +240,35 @@ async def download(
       VmCapacityError: there is not enough space.
     """
     address = parse(url)
-    name = urllib.parse.unquote(address.shown.rstrip("/").rpartition("/")[2]) or address.host
+    source = address.display
+    name = urllib.parse.unquote(source.rstrip("/").rpartition("/")[2]) or address.host
+    progress = progress or (lambda *_: None)
     await pools.require_space(pool, 0, name)
-    transfer = _Transfer(address, verified)
-    try:
-        async with writing(pool, name) as writer:
-            await _fetch_with_retries(
-                pools, pool, transfer, writer, address, progress or (lambda *_: None)
-            )
-            digest = await trio.to_thread.run_sync(writer.finish)
-    finally:
-        transfer.abort()
-        transfer.close()
-    return Received(pool.name, writer.path, name, address.shown, digest, writer.size)
-
-
-async def _fetch_with_retries(
-    pools: Pools,
-    pool: Pool,
-    transfer: _Transfer,
-    writer: Writer,
-    address: DownloadUrl,
-    progress: Progress,
-) -> None:
-    furthest = stalled = 0
-    for _ in range(MAX_ATTEMPTS):
-        try:
-            # DNS resolution cannot be interrupted, so the thread is abandoned.
-            await trio.to_thread.run_sync(transfer.connect, writer.size, abandon_on_cancel=True)
-            if transfer.from_start and writer.size:
-                await trio.to_thread.run_sync(writer.restart)
-            await pools.require_space(pool, max(0, transfer.size - writer.size), address.shown)
-            checked_at = writer.size
-            while await _copy_in_thread(transfer, writer):
-                progress(writer.size, transfer.size)
-                if writer.size - checked_at >= SPACE_CHECK_INTERVAL_BYTES:
-                    checked_at = writer.size
-                    await pools.require_space(pool, 0, address.shown)
-            progress(writer.size, transfer.size or writer.size)
-            return
-        except _RetryableError as exc:
-            stalled = 0 if writer.size > furthest else stalled + 1
-            furthest = max(furthest, writer.size)
-            if stalled >= MAX_STALLED_ATTEMPTS or (
-                not furthest and transfer.size == 0 and stalled >= 2
-            ):
-                broken = exc
-                break
-        await trio.sleep(RETRY_DELAY_SECONDS * 2**stalled)
-    else:
-        broken = _RetryableError(f"the connection failed {MAX_ATTEMPTS} times")
-    raise VmUnavailableError(
-        f"cannot download {address.shown}", why=str(broken), remedy=broken.remedy
-    )
-
-
-async def _copy_in_thread(transfer: _Transfer, writer: Writer) -> bool:
-    """Copy one chunk in a worker thread, which always ends before this returns."""
-    ended = trio.Event()
-    token = trio.lowlevel.current_trio_token()
-
-    def work() -> bool:
-        try:
-            return transfer.copy_chunk(writer)
-        finally:
-            token.run_sync_soon(ended.set)
-
-    # From here on the thread is certain to start: no cancellation point precedes it.
-    await trio.lowlevel.checkpoint_if_cancelled()
-    try:
-        return await trio.to_thread.run_sync(
-            work, abandon_on_cancel=True, limiter=trio.CapacityLimiter(1)
-        )
-    except trio.Cancelled:
-        transfer.abort()
-        with trio.CancelScope(shield=True):
-            await ended.wait()
-        raise
+    async with (
+        writing(pool, name) as writer,
+        contextlib.aclosing(_Transfer(address, verified, writer)) as transfer,
+    ):
+        furthest = stalled = 0
+        for _ in range(MAX_ATTEMPTS):
+            try:
+                await transfer.connect()
+                await pools.require_space(pool, max(0, transfer.size - writer.size), source)
+                checked_at = writer.size
+                while await transfer.copy_chunk():
+                    progress(writer.size, transfer.size)
+                    if writer.size - checked_at >= SPACE_CHECK_INTERVAL_BYTES:
+                        checked_at = writer.size
+                        await pools.require_space(pool, 0, source)
+                progress(writer.size, transfer.size or writer.size)
+                digest = await trio.to_thread.run_sync(writer.finish)
+                return Received(pool.name, writer.path, name, source, digest, writer.size)
+            except _RetryableError as exc:
+                stalled = 0 if writer.size > furthest else stalled + 1
+                furthest = max(furthest, writer.size)
+                if stalled >= (MAX_STALLED_ATTEMPTS if furthest or transfer.size else 2):
+                    broken = exc
+                    break
+            await trio.sleep(RETRY_DELAY_SECONDS * 2**stalled)
+        else:
+            broken = _RetryableError(f"the connection failed {MAX_ATTEMPTS} times")
+        raise VmUnavailableError(f"cannot download {source}", why=str(broken), remedy=broken.remedy)

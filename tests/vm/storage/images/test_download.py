@@ -1,9 +1,12 @@
-"""Images from web servers that break off, redirect and lie."""
+"""Image downloads from servers that disconnect, redirect and misbehave."""
 
 from __future__ import annotations
 
 import contextlib
+import gzip
 import hashlib
+import logging
+import socket
 import ssl
 import subprocess
 import threading
@@ -14,11 +17,11 @@ from pathlib import Path
 import pytest
 import trio
 
+from novacron import proxies
 from novacron.data_directory import DataDirectory
-from novacron.vm.errors import VmError, VmInvalidError, VmUnavailableError
+from novacron.vm.errors import VmCapacityError, VmError, VmInvalidError, VmUnavailableError
 from novacron.vm.storage.images import download as module
 from novacron.vm.storage.images.download import (
-    DownloadUrl,
     download,
     follow_redirect,
     is_link_local,
@@ -90,20 +93,20 @@ def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
             thread.join()
 
 
-async def test_a_file_comes_whole_and_its_login_stays_secret(
+async def test_a_download_is_complete_and_hides_its_credentials(
     server: Server, data_directory: DataDirectory, no_leaks: None
 ) -> None:
     pools = await ready_pools(data_directory)
-    told: list[tuple[int, int]] = []
+    reports: list[tuple[int, int]] = []
     url = server.url.replace("//", "//me:pass%40word@") + "/a/debian%2012.qcow2?token=secret"
     received = await download(
-        pools, pools.get("local"), url, progress=lambda done, total: told.append((done, total))
+        pools, pools.get("local"), url, progress=lambda done, total: reports.append((done, total))
     )
     assert received.path.read_bytes() == BODY
     assert received.sha256 == hashlib.sha256(BODY).hexdigest()
     assert received.name == "debian 12.qcow2"
     assert received.source == server.url + "/a/debian%2012.qcow2"
-    assert told[-1] == (len(BODY), len(BODY))
+    assert reports[-1] == (len(BODY), len(BODY))
     path, headers = server.asked[0]
     assert path == "/a/debian%2012.qcow2?token=secret"
     assert headers["Authorization"] == "Basic bWU6cGFzc0B3b3Jk"
@@ -123,7 +126,7 @@ async def test_an_image_is_taken_from_a_url(
 
 
 @pytest.mark.parametrize("ranges", [True, False])
-async def test_a_broken_connection_is_taken_up_again(
+async def test_a_broken_download_resumes(
     ranges: bool, server: Server, data_directory: DataDirectory
 ) -> None:
     pools = await ready_pools(data_directory)
@@ -142,7 +145,7 @@ async def test_a_broken_connection_is_taken_up_again(
     assert len(server.asked) == 3
 
 
-async def test_a_file_that_changed_meanwhile_comes_anew(
+async def test_a_changed_file_is_downloaded_from_the_start(
     server: Server, data_directory: DataDirectory
 ) -> None:
     pools = await ready_pools(data_directory)
@@ -167,22 +170,36 @@ def _redirect(to: str) -> Answer:
     ("answer", "error", "message"),
     [
         (lambda h: h.send(404), VmInvalidError, "404 Not Found"),
-        (lambda h: h.send(403), VmInvalidError, "give a login|Give a login"),
+        (lambda h: h.send(403), VmInvalidError, "add credentials|Add credentials"),
         (lambda h: h.send(503), VmUnavailableError, "503 Service Unavailable"),
-        (_redirect("/again"), VmInvalidError, "more than 10 times"),
+        (_redirect("/again"), VmInvalidError, "more than 10 redirects"),
         (_redirect("file:///etc/passwd"), VmInvalidError, "neither http nor https"),
         (_redirect("ftp://127.0.0.1/x"), VmInvalidError, "neither http nor https"),
-        (lambda h: h.send(200, BODY, Content_Length="4000000"), VmUnavailableError, "broke off"),
+        (
+            lambda h: h.send(200, BODY, Content_Length="4000000"),
+            VmUnavailableError,
+            "3000000 of 4000000",
+        ),
         (
             lambda h: h.send(200, Content_Length=str(2**60)),
-            VmError,
-            r"too little space for .*a\.img",
+            VmCapacityError,
+            r"a\.img",
         ),
         (lambda h: h.wfile.write(b"SSH-2.0-OpenSSH_9.2\r\n"), VmUnavailableError, "SSH-2.0"),
-        (lambda h: None, VmUnavailableError, "without response"),
+        (
+            lambda h: h.wfile.write(b"HTTP/1.1 302 Found\r\nLocation /a?pw\r\n\r\n"),
+            VmUnavailableError,
+            "invalid",
+        ),
+        (
+            lambda h: h.send(200, b"5\r\nab", Content_Length="", Transfer_Encoding="chunked"),
+            VmUnavailableError,
+            "truncated",
+        ),
+        (lambda h: None, VmUnavailableError, "response is missing"),
     ],
 )
-async def test_who_does_not_give_the_file_is_named_with_the_remedy(
+async def test_a_failure_names_its_cause_and_a_remedy(
     answer: Answer,
     error: type[VmError],
     message: str,
@@ -199,7 +216,7 @@ async def test_who_does_not_give_the_file_is_named_with_the_remedy(
     assert not list(pools.get("local").incoming.iterdir())
 
 
-async def test_who_says_nothing_is_left_and_who_is_cancelled_waits_for_nobody(
+async def test_a_stalled_download_can_be_cancelled_and_times_out(
     server: Server,
     data_directory: DataDirectory,
     monkeypatch: pytest.MonkeyPatch,
@@ -224,7 +241,7 @@ async def test_who_says_nothing_is_left_and_who_is_cancelled_waits_for_nobody(
         assert not over.is_set()
         assert not list(pools.get("local").incoming.iterdir())
         monkeypatch.setattr(module, "IDLE_TIMEOUT_SECONDS", 0.05)
-        with pytest.raises(VmUnavailableError, match=r"nothing came for 0\.05 s"):
+        with pytest.raises(VmUnavailableError, match=r"timed out after 0\.05 s"):
             await download(pools, pools.get("local"), server.url + "/a")
     finally:
         over.set()
@@ -245,12 +262,23 @@ async def test_a_server_must_show_a_certificate_that_this_host_trusts(
     server.socket = context.wrap_socket(server.socket, server_side=True)
     server.handle_error = lambda request, address: None  # type: ignore[method-assign, assignment]
     url = server.url.replace("http:", "https:")
-    with pytest.raises(VmInvalidError, match="its certificate is not trusted"):
+    with pytest.raises(VmInvalidError, match="not trusted"):
         await download(pools, pools.get("local"), url)
     monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
     server.answer = lambda handler: handler.part(1_000_000)
     received = await download(pools, pools.get("local"), url)
     assert received.path.read_bytes() == BODY
+    with forward_proxy() as proxy:
+        monkeypatch.setenv("https_proxy", proxy.url.replace("//", "//me:pw@"))
+        received = await download(pools, pools.get("local"), url)
+    assert received.path.read_bytes() == BODY
+    assert set(proxy.asked) == {f"CONNECT 127.0.0.1:{server.server_port}"}
+    assert "Proxy-Authorization: Basic bWU6cHc=" in proxy.heads[0]
+    assert "Proxy-Authorization" not in server.asked[-1][1]
+    monkeypatch.setenv("http_proxy", url)
+    received = await download(pools, pools.get("local"), "http://images.test/a")
+    assert received.path.read_bytes() == BODY
+    assert server.asked[-1][0] == "http://images.test/a"
 
 
 def _certify(certificate: Path, key: Path) -> None:
@@ -327,29 +355,88 @@ async def test_an_address_that_is_refused_is_not_reached_through_a_proxy_either(
      "ftp://a/b", "http://a b/", "http://[::1/"],
 )  # fmt: skip
 def test_what_is_no_url_is_refused(url: str) -> None:
-    with pytest.raises(VmInvalidError, match="does not begin with http"):
+    with pytest.raises(VmInvalidError, match="invalid image URL"):
         parse(url)
 
 
 def test_credentials_follow_a_redirect_to_the_same_server_alone() -> None:
     here = parse("https://me:pw@example.com/a?b=c")
-    assert follow_redirect(here, "../d", verified=False).login == here.login
-    assert follow_redirect(here, "https://example.com:444/d", verified=False).login == ""
-    assert follow_redirect(here, "//other.example.com/d", verified=False).login == ""
+    assert follow_redirect(here, "../d", verified=False).userinfo == here.userinfo
+    assert follow_redirect(here, "https://example.com:444/d", verified=False).userinfo == ""
+    assert follow_redirect(here, "//other.example.com/d", verified=False).userinfo == ""
 
 
-def test_nobody_is_led_out_of_https_unless_the_content_is_known() -> None:
+def test_a_redirect_to_http_requires_a_checksum() -> None:
     here = parse("https://example.com/a")
-    with pytest.raises(VmInvalidError, match="anybody on the way could change it"):
+    with pytest.raises(VmInvalidError, match="from https to"):
         follow_redirect(here, "http://example.com/a", verified=False)
-    assert follow_redirect(here, "http://example.com/a", verified=True) == DownloadUrl(
-        "http", "example.com", 80, "/a", "", "http://example.com/a"
+    assert follow_redirect(here, "http://example.com/a", verified=True) == parse(
+        "http://example.com/a"
     )
 
 
-def test_addresses_where_clouds_keep_secrets_are_known() -> None:
+def test_link_local_addresses_are_recognised() -> None:
     assert is_link_local("169.254.1.1")
     assert is_link_local("::ffff:169.254.1.1")
     assert is_link_local("fe80::1%eth0")
     assert not is_link_local("127.0.0.1")
     assert not is_link_local("192.168.1.1")
+
+
+async def test_the_connected_address_is_checked_before_a_request_is_sent(
+    server: Server, data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch, no_leaks: None
+) -> None:
+    pools = await ready_pools(data_directory)
+    monkeypatch.setattr(module, "is_link_local", lambda address: address == "127.0.0.1")
+    with pytest.raises(VmInvalidError, match="link-local"):
+        await download(pools, pools.get("local"), server.url.replace("127.0.0.1", "localhost"))
+    assert server.asked == []
+
+
+async def test_content_is_not_decoded_and_signed_urls_are_not_logged(
+    server: Server, data_directory: DataDirectory, caplog: pytest.LogCaptureFixture
+) -> None:
+    pools, body = await ready_pools(data_directory), gzip.compress(b"image")
+    server.answer = lambda handler: (
+        handler.send(302, Location="/b?signature=secret")
+        if handler.path.startswith("/a")
+        else handler.send(200, body, Content_Encoding="gzip")
+    )
+    with caplog.at_level(logging.DEBUG):
+        received = await download(pools, pools.get("local"), server.url + "/a?token=secret")
+    assert received.path.read_bytes() == body
+    assert server.asked[1][1]["Accept-Encoding"] == "identity"
+    assert "secret" not in caplog.text
+
+
+async def test_a_full_disk_is_not_retried_as_a_network_error(
+    server: Server, data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch, no_leaks: None
+) -> None:
+    def fail(*arguments: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    pools = await ready_pools(data_directory)
+    monkeypatch.setattr(module, "CHUNK_BYTES", 1)
+    monkeypatch.setattr(module.Writer, "write", fail)
+    with pytest.raises(VmCapacityError):
+        await download(pools, pools.get("local"), server.url + "/a")
+    assert len(server.asked) == 1
+
+
+async def test_a_refused_connection_is_reported_and_a_portless_proxy_falls_back(
+    server: Server, data_directory: DataDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pools = await ready_pools(data_directory)
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        port = closed.getsockname()[1]
+        with pytest.raises(VmUnavailableError, match="Connection refused"):
+            await download(pools, pools.get("local"), f"http://127.0.0.1:{port}/a")
+        monkeypatch.setitem(proxies._DEFAULT_PORTS, "http", port)
+        monkeypatch.setattr(proxies, "FALLBACK_PORT", server.server_port)
+        monkeypatch.setenv("http_proxy", "127.0.0.1")
+        await download(pools, pools.get("local"), "http://images.test/a")
+        monkeypatch.setenv("http_proxy", f"127.0.0.1:{port}")
+        with pytest.raises(VmUnavailableError, match=r"http_proxy\) is unreachable"):
+            await download(pools, pools.get("local"), "http://images.test/a")
+    assert [path for path, _ in server.asked] == ["http://images.test/a"]
