@@ -99,7 +99,7 @@ class Parser(argparse.ArgumentParser):
             name = self.prog.replace(" ", " help ", 1)
             blocks.append(f"See `{name} {actions.metavar}` and `novacron help options`.\n")
         else:
-            topics = "".join(f"{one.title}, " for one in groups if one.title in COMMON_GROUPS)
+            topics = "".join(f"{t}, " for t in COMMON_GROUPS for one in groups if one.title == t)
             blocks.append(f"More in `novacron help options`: {topics}exit codes.\n")
         return "\n\n".join(filter(None, blocks))
 
