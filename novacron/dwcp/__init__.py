@@ -5,9 +5,9 @@
 bandwidth.
 ``guest_memory.py`` sends the pages of a migrating VM.
 
-Pages and chunks are encrypted in C: ``nc_stream_seal`` in ``native/src/amst/nc_amst_encryption.c``, with
-keys
-from ``amst/links/negotiation.py``. A node without the C extension uses TLS (``amst/links/v1``).
+Pages and chunks are encrypted by ``nc_stream_seal`` (``native/src/amst/nc_amst_encryption.c``),
+with keys from ``amst/links/negotiation.py``. Without the C extension, TLS is used
+(``amst/links/v1``).
 """
 
 from novacron.dwcp.component import Dwcp

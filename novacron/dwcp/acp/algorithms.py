@@ -54,11 +54,7 @@ class PathClass(Record):
 
 
 def choose_for_path(measure: PathMeasure | None, local: bool, policy: Policy) -> PathClass:
-    """Classify a path and choose its congestion control algorithm.
-
-    Args:
-      local: The peer's address belongs to this host.
-    """
+    """Classify a path and choose its congestion control; *local* means the peer is on this host."""
     name, summary = _describe_path(measure, local)
     if policy.setting != "auto":
         return PathClass(name, policy.setting, f"{summary}; set by dwcp.amst.congestion")
@@ -100,6 +96,7 @@ def _best_algorithm(name: str, short: bool | None, policy: Policy) -> tuple[str,
 
 
 def _permitted_or_fallback(policy: Policy, preferred: str, why: str = "") -> tuple[str, str]:
+    """Return *preferred* if this process may use it, else CUBIC or "", with the reason."""
     for name in (preferred, CUBIC):
         if name in policy.permitted:
             return name, why

@@ -56,11 +56,7 @@ class PacedLink(Protocol):
 
 
 class Pacer:
-    """Paces one link. Call :meth:`poll`, then sleep for the seconds it returns.
-
-    Args:
-      off: The reason why pacing is disabled; empty if it is enabled.
-    """
+    """Paces one link: call :meth:`poll` in a loop. *off* is why pacing is disabled, if it is."""
 
     def __init__(self, link: PacedLink, settings: AcpSettings, *, off: str) -> None:
         self._link = link
@@ -78,7 +74,6 @@ class Pacer:
         self._original_congestion: dict[int, str] = {}
         """The original congestion control of each stream that was switched, by stream id."""
         self._regain_at = 0.0
-        """When slow start is next restarted."""
         self.switch_error = ""
         """Why a stream could not be switched to loss-based congestion control."""
         for traffic, weight in (
@@ -114,6 +109,7 @@ class Pacer:
         return INTERVAL_SECONDS if len(streams) <= MANY_STREAMS else 2 * INTERVAL_SECONDS
 
     def statistics(self) -> dict[str, Any]:
+        """Return the pacing state, rate, RTTs and recent decisions for the link's status."""
         controller = self._controller
         off = self.off or ("" if self._link.transport == "tcp" else "RDMA links are not paced")
         return {

@@ -117,12 +117,11 @@ class MinRttFilter:
         """A monotonic queue of (time, RTT): only samples that can still become the minimum."""
         self._kernel = 0.0
         self._near_at = 0.0
-        """When an RTT near the kernel's minimum was last seen."""
         self.seen_at = 0.0
-        """When the minimum RTT was last confirmed."""
 
     @property
     def value(self) -> float:
+        """The minimum RTT in seconds; 0 before the first sample."""
         smoothed = self._smoothed[0][1] if self._smoothed else 0.0
         return min(self._kernel + MAX_NOISE_SECONDS, smoothed) if self._kernel else smoothed
 
@@ -215,7 +214,6 @@ class QueueController:
         self._now = 0.0
         self._min_rtt = MinRttFilter()
         self._shrinks = False
-        """The queue shrank in the last interval."""
         self._step = 0.0
         """Seconds until a rate change shows in the samples."""
         self._newest = 0.0
@@ -228,14 +226,11 @@ class QueueController:
         self._paces: deque[tuple[float, float]] = deque(maxlen=64)
         """Recent (start time, pacing rate) pairs."""
         self._over = 0
-        """Consecutive intervals with the queue above its target."""
         self._empty_for = 0.0
-        """Seconds without a queue."""
         self._began = 0.0
         self._free_for = 0.0
         """Seconds for which neither pacing nor the path has limited the link."""
         self._until = 0.0
-        """When the current timed state ends."""
         self._episode: _Episode | None = None
         self._probe_every = MIN_PROBE_GAP_SECONDS
         self._probe_at = 0.0
@@ -263,6 +258,7 @@ class QueueController:
         return max(0.0, self.rtt - self._min_rtt.value)
 
     def observe(self, sample: Sample) -> PacingDecision:
+        """Update the controller with one interval's sample and return how to pace the link."""
         self._now += sample.seconds
         if (
             self.state is State.OFF
@@ -320,8 +316,6 @@ class QueueController:
                 f"not paced: the minimum RTT is below {_format_ms(MIN_PACED_RTT_SECONDS)}",
             )
 
-    # Measurement -------------------------------------------------------------------------------
-
     def _update_estimates(self, sample: Sample) -> None:
         contested = self.state in (State.CONTEST, State.PROBE)
         self._shrinks = sample.smoothed_rtt < self.rtt
@@ -347,8 +341,6 @@ class QueueController:
 
     def _is_pacing_limited(self) -> bool:
         return self._rate >= BINDING_RATIO * self._pace
-
-    # States ------------------------------------------------------------------------------------
 
     def _step_startup(self) -> None:
         # One interval above the target may be noise, unless it is far above.
@@ -510,7 +502,6 @@ class _Episode:
         self.rate = rate
         """The delivery rate when the period began."""
         self.queue = 0.0
-        """The peak queueing delay."""
         self.followed_at = inf
         """Since when the delivery rate has followed the pacing rate down."""
 

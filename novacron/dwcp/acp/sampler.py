@@ -74,7 +74,7 @@ class PathSampler:
 
     Args:
       links: Returns this node's current links.
-      judge: Notified of every measurement, if given.
+      observer: Notified of every measurement, if given.
     """
 
     def __init__(

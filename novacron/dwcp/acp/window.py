@@ -67,8 +67,6 @@ class Counters(Record):
 
 
 class PingSample(Record):
-    """The RTT measurements from one ping."""
-
     ping_us: float
     """The RTT including both event loops."""
     kernel: Counters | None
@@ -84,11 +82,7 @@ class _Count(Record):
 
 
 class PathWindow:
-    """A sliding window of measurements of one path.
-
-    Args:
-      samples: The number of RTT samples to retain.
-    """
+    """A sliding window of measurements of one path, with the last *samples* RTTs."""
 
     def __init__(self, samples: int) -> None:
         self._trips: deque[float] = deque(maxlen=samples)
@@ -115,7 +109,7 @@ class PathWindow:
         """Record one sampling round; return whether it yielded an RTT sample.
 
         Args:
-          trips: The pings answered since the last round, in order.
+          pings: The pings answered since the last round, in order.
           session: The connection that the pings use, where it is known.
           streams: The connections that carry data.
         """

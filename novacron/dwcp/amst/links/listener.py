@@ -181,10 +181,9 @@ async def _join_link(
 
 
 async def open_data_listener(host: str, port: int, *, preferred_port: int = 0) -> DataListener:
-    """Open the listener on the data port; the caller must close it.
+    """Open the listener on the data port, which the caller must close.
 
-    Args:
-      preferred_port: The port to prefer where *port* is 0.
+    If *port* is 0, *preferred_port* is tried first.
 
     Raises:
       PortTakenError, PortDeniedError: about *port*; the key is dwcp.amst.port.
