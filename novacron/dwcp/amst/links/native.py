@@ -221,8 +221,6 @@ class NativeLink:
         """Whether this end has anything left to send."""
         return any(transmission.is_sending for transmission in self._objects)
 
-    # Streams -------------------------------------------------------------------------------
-
     def add_dialled(self, sock: socket.socket, stream_id: int) -> None:
         """Take ownership of a dialled socket, even on failure, and send the hello on it.
 
@@ -271,6 +269,7 @@ class NativeLink:
             self._c.lib.nc_amst_link_retire(self._pointer, stream_id, self._c.ffi.NULL)
 
     def streams(self) -> list[StreamStatistics]:
+        """Return the statistics of each of the link's streams."""
         if self._stopped.is_set():
             return []
         c = self._c
@@ -291,13 +290,12 @@ class NativeLink:
         ]
 
     def counters(self) -> LinkCounters:
+        """Return the link's cumulative traffic counters; all zero once it has stopped."""
         if self._stopped.is_set():
             return LinkCounters()
         info = self._c.ffi.new("struct nc_amst_link_info *")
         self._c.lib.nc_amst_link_info(self._pointer, info)
         return struct_to_record(LinkCounters, info)
-
-    # Link interface ------------------------------------------------------------------------
 
     def send_object(
         self,
@@ -331,11 +329,13 @@ class NativeLink:
     def send_pipe(
         self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
     ) -> NativeTransmission:
+        """Start sending the bytes read from *fd* to the peer as an ordered stream."""
         tag = next(self._events.tags)
         arguments = tag, number, fd, chunk_bytes, priority, window_bytes
         return self._start_transmission(tag, self._c.lib.nc_amst_pipe_send, arguments, sending=True)
 
     def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> NativeTransmission:
+        """Start writing an ordered byte stream from the peer to *fd*."""
         tag = next(self._events.tags)
         arguments = tag, number, fd, window_bytes
         return self._start_transmission(
@@ -343,6 +343,7 @@ class NativeLink:
         )
 
     def limit(self, bytes_per_second: int) -> None:
+        """Set the link's sending rate limit; 0 removes it."""
         if not self._closing:
             self._c.lib.nc_amst_link_limit(self._pointer, bytes_per_second)
 
@@ -377,6 +378,7 @@ class NativeLink:
         return any(stream.id == stream_id for stream in self.streams())
 
     def statistics(self) -> LinkStatistics:
+        """Return the link's traffic counters and the statistics of its streams."""
         return LinkStatistics(self.counters(), self.streams())
 
     def end(self, reason: DwcpError) -> None:
@@ -410,8 +412,6 @@ class NativeLink:
         self._pointer = None
         del self._engine._links[self._tag], self._events.handlers[self._tag]
         self._event_sender.close()
-
-    # Internals -----------------------------------------------------------------------------
 
     def _lost_error(self) -> LinkLostError:
         why = str(self._reason) if self._reason is not None else ""

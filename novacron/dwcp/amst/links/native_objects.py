@@ -62,11 +62,7 @@ class Failure(Record):
 
 
 class EventDispatcher:
-    """Dispatches the C engine's events to their links and objects.
-
-    Args:
-      fd: Readable when *poll* has events.
-    """
+    """Dispatches the C engine's events to their links and objects; *fd* signals new events."""
 
     def __init__(self, fd: int, poll: Callable[[], Iterable[Pointer]]) -> None:
         self.tags = itertools.count(1)
@@ -108,11 +104,7 @@ class ObjectOwner(Protocol):
 
 
 class NativeTransmission:
-    """A :class:`~novacron.dwcp.link.Transmission` on a native link.
-
-    Args:
-      pinned: Buffers that the engine's threads use until the object has ended.
-    """
+    """A transmission on a native link; the engine uses the *pinned* buffers until it ends."""
 
     def __init__(
         self,
@@ -147,6 +139,7 @@ class NativeTransmission:
         return self._sending and not self._finished.is_set()
 
     async def wait(self) -> None:
+        """Wait until the transmission finishes; raise its error if it failed."""
         await self._finished.wait()
         if self._failure is not None:
             raise self._to_error(self._failure)
@@ -178,6 +171,7 @@ class NativeTransmission:
             self._c.lib.nc_amst_object_priority(self._pointer, priority)
 
     def bitmap(self) -> bytes:
+        """Return the bitmap of completed chunks."""
         if not self._pointer:
             return self._bitmap
         c, size = self._c, -(-self._chunks // 8)

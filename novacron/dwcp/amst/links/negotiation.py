@@ -85,16 +85,12 @@ class LinkAsk(Message):
     link: bytes
     random: bytes
     encryption: bool
-    """Whether the initiator wants the payload encrypted."""
     mode: str
     max_streams: int
-    chunk_bytes: int
-    """The initiator's maximum chunk size."""
-    window_bytes: int
-    """The initiator's receive window."""
+    chunk_bytes: int  # the initiator's maximum
+    window_bytes: int  # the initiator's receive window
     codecs: list[str]
-    movers: list[str]
-    """Transports: ``tcp``, ``rdma``."""
+    movers: list[str]  # transports: tcp, rdma
     congestion: str
     """The initiator's TCP congestion control; empty for the kernel default."""
 
@@ -155,8 +151,7 @@ class RdmaAsk(Message):
 class Capabilities(Record):
     """A node's link capabilities and preferences."""
 
-    versions: tuple[int, ...]
-    """In order of preference."""
+    versions: tuple[int, ...]  # in order of preference
     encryption: bool
     mode: str
     max_streams: int
@@ -286,6 +281,7 @@ def initiator_agreement(request: LinkAsk, response: LinkAnswer) -> Agreement:
 
 
 def acceptor_agreement(request: LinkAsk, response: LinkAnswer) -> Agreement:
+    """Return the negotiated link parameters as seen by the accepting node."""
     return _build_agreement(
         request, response, request.window_bytes, response.window_bytes, request.congestion
     )
@@ -330,9 +326,6 @@ def _format_versions(versions: Any) -> str:
     return ", ".join(map(str, versions))
 
 
-# --- Keys ------------------------------------------------------------------------------------
-
-
 def link_secret(request: LinkAsk, response: LinkAnswer) -> bytearray:
     """Derive the link's 32-byte secret, which the caller must :func:`wipe`.
 
@@ -355,4 +348,5 @@ def link_context(link_id: bytes, initiator: str, acceptor: str) -> bytes:
 
 
 def wipe(secret: bytearray) -> None:
+    """Overwrite a secret with zeros."""
     secret[:] = bytes(len(secret))

@@ -69,7 +69,6 @@ class LinkEntry(Record):
     agreement: Agreement
     supervisor: Supervisor
     is_initiator: bool
-    """This node is the initiator."""
     opened_at: float
     ended: trio.Event
 
@@ -128,8 +127,6 @@ class Links:
         self._nursery: trio.Nursery | None = None
         self._port = 0
         self._closed = False
-
-    # Lookup -----------------------------------------------------------------------------------
 
     async def session_with(self, node: str) -> PeerSession:
         """Return a session with *node*: an id, a unique id prefix, or ``host:port``.
@@ -195,8 +192,6 @@ class Links:
     def __len__(self) -> int:
         return len(self._by_id)
 
-    # Lifecycle -------------------------------------------------------------------------------
-
     async def start(self, nursery: trio.Nursery, port: int) -> None:
         """Start accepting link requests, advertising the data listener on *port*."""
         await trio.to_thread.run_sync(self._book.load)
@@ -220,6 +215,7 @@ class Links:
             await entry.ended.wait()
 
     def statistics(self) -> list[dict[str, Any]]:
+        """Return the negotiated parameters and live statistics of each open link."""
         return [
             {
                 "peer": entry.peer,
@@ -241,8 +237,6 @@ class Links:
             }
             for entry in self._by_id.values()
         ]
-
-    # Negotiation -------------------------------------------------------------------------------
 
     def _is_same_boot(self, entry: LinkEntry, session: PeerSession) -> bool:
         """Return whether the peer has not restarted since the link was opened."""
@@ -317,7 +311,7 @@ class Links:
         return pack(response)
 
     def _capabilities_for(self, session: PeerSession, asked: str | None = None) -> Capabilities:
-        """Return the capabilities to offer a peer; *asked* is its congestion control, if known."""
+        """Return the capabilities to offer a peer; *requested* is its congestion control."""
         peer, host = session.node_id, data_host(session)
         able = self._capabilities._replace(
             congestion=self._congestion.classify(peer, host).congestion
@@ -456,8 +450,6 @@ class Links:
             supervisor.fall_back_to_tcp(str(exc))
             raise
         return response
-
-    # Supervision -------------------------------------------------------------------------------
 
     async def _supervise(self, entry: LinkEntry) -> None:
         reason: DwcpError = LinkLostError("the link was closed")
