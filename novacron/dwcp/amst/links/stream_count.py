@@ -174,6 +174,7 @@ class StreamCountController:
         self._record_decision(Reason.START, 0.0, f"initial stream count is {self.target}")
 
     def observe(self, sample: Sample) -> int:
+        """Record one interval's sample and return the target number of streams."""
         self._now += sample.seconds
         self.bound_by = _find_bottleneck(sample)
         measured = self._measured
@@ -204,8 +205,6 @@ class StreamCountController:
                 )
         measured.rates.append(rate)
         measured.bounds.append(self.bound_by)
-
-    # Trials ------------------------------------------------------------------------------------
 
     def _plan_trial(self, sample: Sample) -> None:
         measured = self._measured
@@ -251,8 +250,6 @@ class StreamCountController:
             if kind is Reason.GROW
             else "testing whether fewer streams maintain goodput",
         )
-
-    # Evaluation --------------------------------------------------------------------------------
 
     def _evaluate_trial(self, trial: _Trial, sample: Sample) -> None:
         verdict = self._trial_outcome(trial)

@@ -60,26 +60,24 @@ class Supervisor(Protocol):
     @property
     def link(self) -> Link | None:
         """The link, or None while a v1 link has no connection yet."""
-        ...
 
     @property
     def has_ended(self) -> bool:
         """Whether the link has ended."""
-        ...
 
     async def ready(self) -> Link:
         """Wait until the link is usable and return it; raise DwcpError if it ends first."""
-        ...
 
-    def end(self, reason: DwcpError) -> None: ...
+    def end(self, reason: DwcpError) -> None:
+        """Abort the supervised link with *reason*."""
 
     async def run(self) -> DwcpError:
         """Supervise the link until it ends, and return the reason."""
-        ...
 
     async def aclose(self) -> None: ...
 
-    def statistics(self) -> dict[str, Any]: ...
+    def statistics(self) -> dict[str, Any]:
+        """Return the link's role, counters and streams for its status."""
 
 
 class Connector:
@@ -196,6 +194,7 @@ class NativeSupervisor:
         return self.link  # sends are queued until the first connection is up
 
     def end(self, reason: DwcpError) -> None:
+        """Abort the supervised link with *reason*."""
         self.link.end(reason)
 
     async def aclose(self) -> None:
@@ -205,6 +204,7 @@ class NativeSupervisor:
         self._update_stream_gauge()
 
     async def run(self) -> DwcpError:
+        """Maintain the link's streams until it ends, and return the reason."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_streams)
             nursery.start_soon(self._enforce_timeouts)
@@ -219,6 +219,7 @@ class NativeSupervisor:
         return reason
 
     def statistics(self) -> dict[str, Any]:
+        """Return the link's streams, counters, congestion control and pacing for its status."""
         controller = self._controller
         return {
             "role": "initiator" if self._initiator else "acceptor",
@@ -266,8 +267,6 @@ class NativeSupervisor:
         used = sorted({s.congestion for s in self.link.streams() if s.congestion})
         return {"wanted": wanted, "got": ", ".join(used), "why": why}
 
-    # Path classification -----------------------------------------------------------------------
-
     def _classify_path(self) -> PathClass:
         return self._congestion.classify(self.link.peer, self._host)
 
@@ -293,8 +292,6 @@ class NativeSupervisor:
             why = f"dctcp is not used on a wide-area path: the RTT is {stream.min_rtt_us / 1000:.3g} ms"
             self._choices[stream.id] = choice._replace(got=FALLBACK, why=why)
             self.link.set_congestion(stream.id, FALLBACK)
-
-    # Connections -------------------------------------------------------------------------------
 
     async def _try_rdma(self, dial: Callable[[int], Awaitable[None]]) -> None:
         """Try once to add an RDMA stream; TCP is used until its hello returns, or if it fails."""
@@ -419,8 +416,6 @@ class NativeSupervisor:
         for stream in here[:count]:
             self._retiring.add(stream.id)
             self.link.retire_stream(stream.id)
-
-    # Monitoring --------------------------------------------------------------------------------
 
     async def _enforce_timeouts(self) -> None:
         connected_at = idle_since = trio.current_time()

@@ -29,14 +29,17 @@ class SendQueue(Protocol):
     def kick(self) -> None: ...
     def sort(self) -> None: ...
     def refuse(self, key: Key, number: ErrorNumber, os_errno: int) -> None: ...
-    def queue_read_ack(self, key: Key, offset: int) -> None: ...
+    def queue_read_ack(self, key: Key, offset: int) -> None:
+        """Queue an ACK telling the sender that a byte stream was consumed up to *offset*."""
 
 
 class Carrier(Protocol):
     """What a transmission needs of its link."""
 
     @property
-    def outbound(self) -> SendQueue: ...
+    def outbound(self) -> SendQueue:
+        """The sending half of the link."""
+
     def count_received(self, size: int) -> None: ...
     def drop(self, transmission: V1Transmission) -> None: ...
     async def run_in_thread(self, function: Callable[..., T], *arguments: object) -> T: ...
@@ -62,9 +65,8 @@ class V1Transmission:
         self._zero_bytes = 0
         self._done_chunks = 0
 
-    # Transmission interface ----------------------------------------------------------------
-
     async def wait(self) -> None:
+        """Wait until the transmission finishes; raise its error if it failed."""
         await self._finished.wait()
         if self.error is not None:
             # Raise a copy: several tasks may wait, and each adds its traceback.
@@ -100,6 +102,7 @@ class V1Transmission:
         self._link.outbound.sort()
 
     def bitmap(self) -> bytes:
+        """Return the bitmap of completed chunks; empty unless a subclass tracks chunks."""
         return b""
 
     def leaves(self, first: int, count: int) -> array[int]:
@@ -111,8 +114,6 @@ class V1Transmission:
             while self._users:
                 await self._quiet.park()
         await trio.lowlevel.cancel_shielded_checkpoint()
-
-    # For the link --------------------------------------------------------------------------
 
     @property
     def finished(self) -> bool:

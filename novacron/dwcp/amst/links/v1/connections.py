@@ -31,7 +31,8 @@ WELCOME: Final = b"+"
 class Certificates(Protocol):
     def server_context(self) -> ssl.SSLContext: ...
     def client_context(self) -> ssl.SSLContext: ...
-    def identify(self, der: bytes, presented: Sequence[bytes] = (), /) -> PeerIdentity: ...
+    def identify(self, der: bytes, presented: Sequence[bytes] = (), /) -> PeerIdentity:
+        """Verify a peer's certificate and return the identity in it."""
 
 
 class V1Connections:
@@ -196,12 +197,14 @@ class V1Supervisor:
         return self.link
 
     def end(self, reason: DwcpError) -> None:
+        """Mark the supervised link as ended with *reason*."""
         if self._reason is None:
             self._reason = reason
             self._ended.set()
             self._settled.set()
 
     async def run(self) -> DwcpError:
+        """Wait for the connection, watch the link until it ends, and return the reason."""
         with trio.move_on_after(CONNECT_TIMEOUT_SECONDS):
             await self._settled.wait()
         if self.link is None:
@@ -233,6 +236,7 @@ class V1Supervisor:
             await self.link.aclose()
 
     def statistics(self) -> dict[str, Any]:
+        """Return the link's role, counters and streams for its status."""
         found: dict[str, Any] = {"role": "initiator" if self._initiator else "acceptor"}
         if self.link is not None:
             counters, streams = self.link.statistics()

@@ -22,8 +22,6 @@ _MAX_QUEUED: Final = 65536
 
 
 class Inbound:
-    """The receiving half of a link."""
-
     def __init__(
         self,
         stream: ByteStream,
@@ -53,8 +51,6 @@ class Inbound:
     def drop(self, moving: V1Transmission) -> None:
         if self.active.get(moving.key) is moving:
             del self.active[moving.key]
-
-    # Frames --------------------------------------------------------------------------------
 
     async def receive(self) -> None:
         """Read and dispatch frames until an error occurs.
@@ -122,8 +118,6 @@ class Inbound:
                     "protocol violation by the peer", why="unexpected hello on an open link"
                 )
 
-    # Content -------------------------------------------------------------------------------
-
     def _find_receiver(self, frame: Frame) -> Receiving | None:
         """Return the transmission that *frame* belongs to, or refuse the frame and return None."""
         moving = self.active.get((frame.object, frame.generation))
@@ -182,8 +176,6 @@ class Inbound:
 
     def _send_ack(self, kind: AckKind, frame: Frame, size: int) -> None:
         self._outbound.queue_ack(Ack(kind, frame.object, frame.generation, frame.offset, size))
-
-    # Storing -------------------------------------------------------------------------------
 
     async def store_loop(self) -> None:
         """Write received chunks until cancelled; several tasks run this concurrently."""

@@ -94,8 +94,6 @@ class V1Link:
         """Whether an object or byte stream is open."""
         return bool(self.outbound.active or self.inbound.active)
 
-    # Link interface ------------------------------------------------------------------------
-
     def send_object(
         self,
         number: int,
@@ -129,6 +127,7 @@ class V1Link:
     def send_pipe(
         self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
     ) -> SendingPipe:
+        """Start sending the bytes read from *fd* to the peer as an ordered stream."""
         self._validate_new_object((number, 0), self.outbound.active, None)
         if not 0 < chunk_bytes <= self.max_chunk_bytes or window_bytes <= 0:
             raise LinkMisuseError("cannot send a byte stream", why="invalid chunk or window size")
@@ -138,6 +137,7 @@ class V1Link:
         return transmission
 
     def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> ReceivingPipe:
+        """Start writing an ordered byte stream from the peer to *fd*."""
         self._validate_new_object((number, 0), self.inbound.active, None)
         if window_bytes <= 0:
             raise LinkMisuseError(
@@ -149,9 +149,11 @@ class V1Link:
         return transmission
 
     def limit(self, bytes_per_second: int) -> None:
+        """Set the link's sending rate limit; 0 removes it."""
         self.outbound.limit(bytes_per_second)
 
     def statistics(self) -> LinkStatistics:
+        """Return the link's traffic counters and the statistics of its single stream."""
         out, idle = self.outbound, self.outbound.idle_seconds
         streams = 0 if self._ended.is_set() else 1
         counters = LinkCounters(
@@ -215,8 +217,6 @@ class V1Link:
 
     def _transmissions(self) -> list[V1Transmission]:
         return [*self.outbound.active.values(), *self.inbound.active.values()]
-
-    # Running -------------------------------------------------------------------------------
 
     async def _run(self) -> None:
         try:
