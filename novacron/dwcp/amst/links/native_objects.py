@@ -152,6 +152,7 @@ class NativeTransmission:
         return self._progress
 
     def coding(self) -> CodingReport:
+        """Return the transmission's compression statistics."""
         if self._pointer:
             info = self._c.ffi.new("struct nc_amst_coding_info *")
             self._c.lib.nc_amst_object_coding(self._pointer, info)
@@ -163,6 +164,7 @@ class NativeTransmission:
             self._c.lib.nc_amst_object_pause(self._pointer, paused)
 
     def limit(self, bytes_per_second: int) -> None:
+        """Set the transmission's rate limit; 0 removes it."""
         if self._pointer:
             self._c.lib.nc_amst_object_limit(self._pointer, bytes_per_second)
 
@@ -180,6 +182,7 @@ class NativeTransmission:
         return bytes(c.ffi.buffer(bits, size))
 
     def leaves(self, first: int, count: int) -> array[int]:
+        """Return the checksums of *count* chunks, starting at chunk *first*."""
         if not self._pointer:
             return self._leaves[first : first + count]
         c, found = self._c, array("I", bytes(4 * count))
