@@ -146,7 +146,6 @@ class _Trial:
         self.before = before
         self.baseline = baseline
         self.counted = counted
-        """Intervals the baseline was measured in."""
 
 
 class StreamCountController:
@@ -162,7 +161,6 @@ class StreamCountController:
         self._now = 0.0
         self._failed: dict[int, _Failure] = {}
         self._failures: dict[int, int] = {}
-        """Consecutive failures by stream count."""
         self._trial: _Trial | None = None
         self._measured = _Measurement()
         self._noise = INITIAL_NOISE_RATIO

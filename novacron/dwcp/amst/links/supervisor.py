@@ -157,7 +157,6 @@ class NativeSupervisor:
         self._congestion = congestion
         self._peer_congestion = peer_congestion
         self._choices: dict[int, Choice] = {}
-        """The congestion control of each TCP stream, by id."""
         settled = acp or AcpSettings(queue="off")
         off = "the peer is on the same host" if self._classify_path().name == SAME_HOST else ""
         self._pacer = Pacer(link, settled, off=off)
@@ -173,7 +172,6 @@ class NativeSupervisor:
             start=start,
         )
         self._open: dict[int, float] = {}
-        """The time each open stream came up, by id."""
         self._connecting = 0
         self._handshaking: set[int] = set()
         self._retiring: set[int] = set()

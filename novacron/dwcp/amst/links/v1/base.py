@@ -85,6 +85,7 @@ class V1Transmission:
         )
 
     def coding(self) -> CodingReport:
+        """Return an empty compression report: protocol v1 does not compress."""
         return EMPTY_REPORT
 
     def pause(self, paused: bool) -> None:
@@ -92,6 +93,7 @@ class V1Transmission:
         self._link.outbound.kick()
 
     def limit(self, bytes_per_second: int) -> None:
+        """Set the transmission's rate limit; 0 removes it."""
         if bytes_per_second != self.bucket.rate:
             # Use a new bucket, so that debt from a lower limit does not carry over.
             self.bucket = Bucket(bytes_per_second, trio.current_time())
@@ -106,6 +108,7 @@ class V1Transmission:
         return b""
 
     def leaves(self, first: int, count: int) -> array[int]:
+        """Return no chunk checksums; subclasses that track chunks override this."""
         return array("I")
 
     async def aclose(self) -> None:

@@ -165,7 +165,6 @@ class V1Supervisor:
         self._nursery = nursery
         self.link: V1Link | None = None
         self._settled = trio.Event()
-        """The link has its connection, or will never have one."""
         self._ended = trio.Event()
         self._reason: DwcpError | None = None
 

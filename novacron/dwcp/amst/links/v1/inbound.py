@@ -32,7 +32,6 @@ class Inbound:
     ) -> None:
         self.active: dict[Key, Receiving] = {}
         self.in_frame = False
-        """A frame is partly received."""
         self.last_received_at = trio.current_time()
         self.received_bytes = 0
         self.duplicate_bytes = 0
@@ -46,7 +45,6 @@ class Inbound:
         self._arrived: deque[tuple[ReceivingObject, Frame, bytearray]] = deque()
         self._delivered = trio.lowlevel.ParkingLot()
         self._held_bytes = 0
-        """Bytes received but not yet written."""
 
     def drop(self, moving: V1Transmission) -> None:
         if self.active.get(moving.key) is moving:
