@@ -18,8 +18,7 @@ from novacron.record import Record
 
 Data: TypeAlias = bytes | bytearray | memoryview
 
-MAGIC: Final = 0x4E434133
-"""``NCA3``."""
+MAGIC: Final = 0x4E434133  # "NCA3"
 VERSION: Final = 3
 HEADER_BYTES: Final = 64
 CHECKSUM_BYTES: Final = 4
@@ -27,13 +26,11 @@ DELTA: Final = 1
 """DATA frame flag: the payload is a delta against the named base."""
 DELTA_BYTES: Final = 8
 """The delta prefix: CRC-32 of the base chunk and the uncompressed delta size."""
-CODECS: Final = 3
-"""Raw, lz4 and zstd."""
+CODECS: Final = 3  # raw, lz4 and zstd
 TAG_BYTES: Final = 16
 MIN_CHUNK_BYTES: Final = 64 * 1024
 MAX_CHUNK_BYTES: Final = 4 * 1024 * 1024
 MAX_CONTROL_BYTES: Final = 4096
-"""The maximum payload of a control frame."""
 LINK_ID_BYTES: Final = 16
 HELLO_RANDOM_BYTES: Final = 16
 HELLO_PAYLOAD_BYTES: Final = LINK_ID_BYTES + HELLO_RANDOM_BYTES
@@ -59,10 +56,8 @@ _NO_RESERVED_3: Final = bytes(3)
 
 
 class FrameType(enum.IntEnum):
-    HELLO = 1
-    """The initiator's first frame on a connection."""
-    HELLO_ACK = 2
-    """The acceptor's response."""
+    HELLO = 1  # the initiator's first frame on a connection
+    HELLO_ACK = 2  # the acceptor's response
     DATA = 3
     """A chunk of an object, at its offset."""
     ZERO = 4
@@ -110,6 +105,7 @@ class ErrorNumber(enum.IntEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> ErrorNumber:
+        """Map an unknown error number to SYSTEM."""
         return cls.SYSTEM
 
 
@@ -156,9 +152,6 @@ class Ack(Record):
     generation: int = 0
     offset: int = 0
     value: int = 0
-
-
-# --- Headers ----------------------------------------------------------------------------------
 
 
 def write_header(frame: Frame, seed: int, max_chunk: int = MAX_CHUNK_BYTES) -> bytes:
@@ -279,9 +272,6 @@ def _validate_control(frame: Frame, wire_sizes: range) -> str:
     return ""
 
 
-# --- Payloads ---------------------------------------------------------------------------------
-
-
 def content_checksum(content: Data) -> bytes:
     """Return the CRC-32 trailer of a DATA or SEGMENT frame's content."""
     return _U32.pack(crc32(content))
@@ -389,9 +379,6 @@ def _validate_ack(ack: Ack) -> str:
     if not valid or ack.offset > MAX_FILE_BYTES - size:
         return f"invalid ACK: kind {ack.kind}, offset {ack.offset}, value {ack.value}"
     return ""
-
-
-# --- Hello ------------------------------------------------------------------------------------
 
 
 def read_hello(hello: Data) -> tuple[bytes, int]:

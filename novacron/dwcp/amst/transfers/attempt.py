@@ -146,8 +146,6 @@ class Attempt:
     async def _watch_link(self) -> None:
         self._fail_attempt(await self._terms.link.wait_ended())
 
-    # Offering --------------------------------------------------------------------------------
-
     async def _count_totals(self) -> None:
         """Count files and bytes in a separate walk, since the sending walk waits for the link."""
         async with open_sources(self._transfer) as sources:
@@ -255,8 +253,6 @@ class Attempt:
         if exc.code in ("dwcp.no_space", "dwcp.target_write", "dwcp.transfer_limit"):
             raise exc
 
-    # Sending ---------------------------------------------------------------------------------
-
     async def _send_file(self, entry: SourceEntry, number: int, state: EntryState) -> None:
         """Send one file. An error that concerns only this file does not end the attempt."""
         weight = _window_weight(entry)
@@ -306,8 +302,6 @@ class Attempt:
         )
         self._fail_entry(entry, exc)
 
-    # Committing ------------------------------------------------------------------------------
-
     async def _commit(self, entry: SourceEntry, root: bytes) -> None:
         """Have the receiver verify and commit a file; raise its error on failure."""
         commit = _Commit(entry, root)
@@ -346,4 +340,5 @@ class Attempt:
 
 
 def _window_weight(entry: SourceEntry) -> int:
+    """Return how many slots of the window of offered files this entry takes."""
     return _LARGE_WEIGHT if entry.size > LARGE_BYTES else 1

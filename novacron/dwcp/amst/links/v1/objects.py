@@ -60,9 +60,11 @@ class V1Object(V1Transmission):
         self.finish_if_done()
 
     def bitmap(self) -> bytes:
+        """Return the bitmap of completed chunks."""
         return bytes(self._bits)
 
     def leaves(self, first: int, count: int) -> array[int]:
+        """Return the checksums of *count* chunks, starting at chunk *first*."""
         return self._leaves[first : first + count]
 
     def finish_if_done(self) -> None:

@@ -22,8 +22,7 @@ Sending: TypeAlias = SendingObject | SendingPipe
 SEED: Final = 0
 """The header checksum seed; constant because TLS already separates links."""
 _MIN_WAIT_SECONDS: Final = 0.0005
-_SLICE_BYTES: Final = 256 * 1024
-"""Bytes per TLS write. Larger writes make a slow link look stalled (here: below 8 KiB/s)."""
+_SLICE_BYTES: Final = 256 * 1024  # per TLS write; more makes a link below 8 KiB/s look stalled
 
 
 class ByteStream(Protocol):
@@ -39,7 +38,6 @@ class _InFlight(Record):
 
     source: Sending
     credit: int
-    """The window bytes it consumes."""
     size: int
     """The size in bytes that its acknowledgement will carry."""
     piece: Piece | None
@@ -128,8 +126,6 @@ class Outbound:
         self._bucket = Bucket(bytes_per_second, trio.current_time())
         self.kick()
 
-    # Acknowledgements ----------------------------------------------------------------------
-
     def queue_ack(self, ack: Ack) -> None:
         self.acks.append(ack)
         self.kick()
@@ -140,6 +136,7 @@ class Outbound:
         self.queue_ack(Ack(AckKind.REFUSED, *key, offset, number))
 
     def queue_read_ack(self, key: Key, offset: int) -> None:
+        """Queue an ACK telling the sender that a byte stream was consumed up to *offset*."""
         self._reads[key] = offset
         self.kick()
 
@@ -172,8 +169,6 @@ class Outbound:
             flight.source.on_acked(flight.size)
         elif flight.piece is not None:
             flight.source.on_acked(flight.piece)
-
-    # Scheduling ----------------------------------------------------------------------------
 
     def _pick_next(self, pipes: bool) -> tuple[Sending | None, float, str]:
         """Return the next object or byte stream to send, or else how long to wait and why."""
@@ -211,8 +206,6 @@ class Outbound:
             await self._work.park()
         if why:
             self.idle_seconds[why] += trio.current_time() - begun
-
-    # Sending -------------------------------------------------------------------------------
 
     async def prefetch_loop(self) -> None:
         """Read one chunk ahead of the sender, until cancelled."""

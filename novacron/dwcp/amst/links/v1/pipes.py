@@ -32,6 +32,7 @@ class V1Pipe(V1Transmission):
         self._users += 1
 
     async def run(self) -> None:
+        """Copy the byte stream until it ends or is aborted, then close the descriptor."""
         try:
             with self._scope:
                 await self._pump()
@@ -48,6 +49,7 @@ class V1Pipe(V1Transmission):
         self._scope.cancel()
 
     def finish(self, error: DwcpError | None = None) -> None:
+        """Complete the byte stream; an error also stops its copying task."""
         super().finish(error)
         if error is not None:
             self._scope.cancel()
@@ -67,9 +69,7 @@ class SendingPipe(V1Pipe):
         self._chunk_bytes = chunk_bytes
         self._segment = b""
         self._taken = 0
-        """The stream offset up to which segments were handed to the link."""
         self._read = 0
-        """The offset up to which the receiver has delivered the data."""
         self._ended = False
         self._end_taken = False
         self._end_acknowledged = False
@@ -113,6 +113,7 @@ class SendingPipe(V1Pipe):
             self.finish()
 
     async def _pump(self) -> None:
+        """Read segments from the descriptor for the link to send, within the window."""
         while not self._ended:
             room = self.window_bytes - (self._taken - self._read)
             if self._segment or room <= 0:
@@ -159,6 +160,7 @@ class ReceivingPipe(V1Pipe):
         self.signal.unpark_all()
 
     async def _pump(self) -> None:
+        """Write received segments to the descriptor and acknowledge them, until end of stream."""
         try:
             while self._end is None or self._waiting:
                 if not self._waiting:
