@@ -20,15 +20,12 @@ from novacron.network.session import (
     STATUS_UNKNOWN_METHOD,
 )
 
-REQUEST_TIMEOUT_SECONDS: Final = 60.0
-"""Allows for a few system calls on a busy disk."""
+REQUEST_TIMEOUT_SECONDS: Final = 60.0  # allows for a few system calls on a busy disk
 
-SYNC_TIMEOUT_SECONDS: Final = 600.0
-"""For responses that wait for files to be synced."""
+SYNC_TIMEOUT_SECONDS: Final = 600.0  # for responses that wait for files to be synced
 END_TIMEOUT_SECONDS: Final = 10.0
 """For announcing a transfer's end; if the peer misses it, partial files just stay longer."""
-DISK_BYTES_PER_SECOND: Final = 50_000_000
-"""The assumed read and sync rate of a slow disk."""
+DISK_BYTES_PER_SECOND: Final = 50_000_000  # the assumed read and sync rate of a slow disk
 A = TypeVar("A", bound=Message)
 
 

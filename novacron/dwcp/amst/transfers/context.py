@@ -29,8 +29,7 @@ logger = logging.getLogger("novacron.dwcp.transfers")
 
 RETRY: Final = RetryPolicy(delay=1.0, factor=2.0, max_delay=30.0, jitter=0.25)
 """Jittered, so that interrupted transfers do not all retry at once."""
-MAX_OPEN_FILES: Final = 1024
-"""Files received at once, regardless of the descriptor limit."""
+MAX_OPEN_FILES: Final = 1024  # received at once, regardless of the descriptor limit
 
 
 async def _run_isolated(function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
@@ -96,8 +95,7 @@ class Context:
         # Each incoming file uses three descriptors: file, directory and journal.
         limit = MAX_OPEN_FILES if soft == resource.RLIM_INFINITY else min(MAX_OPEN_FILES, soft // 6)
         self.open_files = Slots(max(16, limit))
-        self.verify_threads = trio.CapacityLimiter(2)
-        """Limits verification threads; more would only make disks seek."""
+        self.verify_threads = trio.CapacityLimiter(2)  # more would only make disks seek
 
     def start(self, function: Callable[..., Awaitable[Any]], *args: Any) -> None:
         """Start a task whose failure is only logged; raise StoppingError during shutdown."""

@@ -51,10 +51,8 @@ class Counters:
         self.total_known = False
         self.files_skipped = stored.files_skipped
         self.deduplicated = stored.bytes_deduplicated
-        self.files_done = self._done = 0
-        """In this attempt."""
-        self.active: dict[Transmission, int] = {}
-        """The objects on the link, with their sizes."""
+        self.files_done = self._done = 0  # in this attempt
+        self.active: dict[Transmission, int] = {}  # objects on the link, with their sizes
         self._direction = direction
         self._stored = stored
         self._highest = stored.files_done, stored.bytes_done
@@ -187,8 +185,7 @@ class WireShare:
     def advance(self, moved: int) -> float:
         """Return the transfer's wire bytes since the last call.
 
-        Uses totals, since per-interval deltas would miss bytes between reading *moved* and the
-        link.
+        Uses totals: per-interval deltas would miss bytes between reading *moved* and the link.
         """
         wire, content = self._read()
         wire, content, own = wire - self._wire, content - self._content, moved - self._moved

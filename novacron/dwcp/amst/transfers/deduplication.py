@@ -121,12 +121,10 @@ class BlockCopier:
 
     def __init__(self, dedup: Deduplication, file: IncomingFile, *, partial: bool) -> None:
         size, chunk_bytes = file.entry.size, file.entry.chunk_bytes
-        self.interrupted = False
-        """Set it to abandon the current page at the next block."""
+        self.interrupted = False  # set it to abandon the current page at the next block
         self.found = array("I", bytes(4)) * file.chunks
         """Bytes copied into each fully matched chunk."""
-        self.parts_bytes = 0
-        """Bytes copied into partly matched chunks."""
+        self.parts_bytes = 0  # copied into partly matched chunks
         self._dedup = dedup
         self._file = file
         self._partial = partial
@@ -195,9 +193,8 @@ class BlockCopier:
             async with self._lock:
                 await self._prepared.wait()
 
-    # In a thread -----------------------------------------------------------------------------
-
     def _copy_blocks(self, blocks: list[Block], end: int, last: bool) -> bytes:
+        """Copy a page's locally available blocks and return their bitmap. Blocks."""
         held = bytearray(runs.bitmap_bytes(len(blocks)))
         locations: list[list[Location]] = [[] for _ in blocks]
         with self._dedup.library.tenant_index(self._dedup.tenant) as index:
@@ -252,8 +249,7 @@ class _BlockReader:
 
     def __init__(self, dedup: Deduplication) -> None:
         self._dedup = dedup
-        self._open: dict[int, Descriptor] = {}
-        """In LRU order, by file number."""
+        self._open: dict[int, Descriptor] = {}  # in LRU order, by file number
         self._used: set[int] = set()
         self._stale_files: set[int] = set()
         self._stale_blocks: list[Location] = []

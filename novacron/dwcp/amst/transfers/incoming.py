@@ -51,12 +51,10 @@ class Incoming(Transfer):
 
     def __init__(self, context: Context, record: TransferRecord) -> None:
         super().__init__(context, record)
-        self.resumed = record.again
-        """There was an attempt before, possibly before a restart."""
+        self.resumed = record.again  # there was an earlier attempt, possibly before a restart
         self._directory = context.incoming.directory(record.id)
         self._confinement = Confinement([record.root]) if record.root else context.confinement
-        self._lock = trio.Lock()
-        """Held while an attempt, or the transfer, begins or ends."""
+        self._lock = trio.Lock()  # held while an attempt, or the transfer, begins or ends
         self._reception: ReceiveAttempt | None = None
 
     @property
@@ -135,11 +133,13 @@ class Incoming(Transfer):
             self.set_state("waiting", why)
 
     async def checkpoint(self) -> None:
+        """Save the transfer's progress to disk if an attempt is running."""
         async with self._lock:
             if self._reception is not None:  # otherwise the record is already saved or removed
                 await self.save()
 
     async def control(self, action: str, limit_bps: int = 0) -> None:
+        """Forward a pause, resume, limit or cancel command to the sender."""
         request = Control(self.id, action, limit_bps)
         if action != "cancel":
             if not self.ended:
@@ -173,9 +173,8 @@ class Incoming(Transfer):
                 )
                 self.end("failed", error)
 
-    # With the lock held ----------------------------------------------------------------------
-
     async def _close_attempt(self, *, record: bool = True) -> None:
+        """Close the running receive attempt and save its progress. Needs the lock."""
         reception, self._reception = self._reception, None
         self.detach_link()
         if reception is not None:
@@ -184,6 +183,7 @@ class Incoming(Transfer):
                 await self.save()
 
     async def _handle_end(self, message: End) -> None:
+        """Complete, fail or cancel the transfer as the sender reports. Needs the lock."""
         if message.state == "cancelled":
             await self._discard(keep_record=False)
             self.end("cancelled")
@@ -204,14 +204,14 @@ class Incoming(Transfer):
             self.end("done")
 
     async def _fail(self, error: NovaCronError) -> None:
-        """Fail the transfer, keeping partial files so that the same request can resume."""
+        """Fail the transfer, keeping partial files so that it can resume. Needs the lock."""
         if not self.ended:
             await self._close_attempt()
             self.end("failed", error)
             await self.save()
 
     async def _discard(self, *, keep_record: bool) -> None:
-        """Remove the transfer's partial files and journals."""
+        """Remove the transfer's partial files and journals. Needs the lock."""
         await self._close_attempt(record=False)
         record = self.record._replace(
             state="cancelled", why="cancelled on this node", finished_at=time.time()
