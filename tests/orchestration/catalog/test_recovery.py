@@ -238,7 +238,7 @@ async def test_the_forecast_counts_capacity_rules_pools_and_the_quorum(cluster):
 
         (nowhere, why), fits = await without_a({"a": True, "b": True, "c": True})
         assert (nowhere, fits) == ("", ("b", ""))
-        assert "b: 64" in why
+        assert "b: not enough memory: 64" in why
         assert "c: disk root is in pool team, which is not shared" in why
         [(_, why), _] = await without_a({"a": True, "b": True, "c": False})
         assert "no quorum" in why

@@ -52,7 +52,7 @@ async def pair(new_data_directory):
         hosts.append(host)
     async with hosts[0].running() as a, hosts[1].running() as b:
         for host, parts in zip(hosts, (a, b), strict=True):
-            names = ("machines", "images", "tasks", "migration")
+            names = ("vms", "images", "tasks", "migration")
             known = {name: getattr(parts, name) for name in names} | vars(parts.swarm)
             services = SimpleNamespace(orchestration=SimpleNamespace(available=True, **known))
             ForwardedCalls(Router(services).operations, Streams(services), Audit(), host.peers)
