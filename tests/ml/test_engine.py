@@ -132,7 +132,7 @@ async def test_a_link_under_load_gets_the_model_and_its_loss_is_seen(
 class PbaStandIn:
     model, loss, count = None, 1.0, 1000
 
-    async def wanted(self):
+    async def wait_until_needed(self):
         """At once."""
 
     async def set_model(self, model):

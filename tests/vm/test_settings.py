@@ -43,9 +43,9 @@ from novacron.orchestration.vms.inventory import Inventory
 from novacron.vm.spec import Vm
 
 inventory = Inventory(None, print)
-vm = blueprint.describe(CreateVm(name="web", disk_bytes=2**20, **created), inventory, "pc")
+vm = blueprint.build_vm(CreateVm(name="web", disk_bytes=2**20, **created), inventory, "pc")
 stored = json.loads(vm.model_dump_json())
-edited = blueprint.edited(Vm.model_validate(stored), EditVm(vm="web", **changed), inventory)
+edited = blueprint.apply_edit(Vm.model_validate(stored), EditVm(vm="web", **changed), inventory)
 messages = runpy.run_path("docs/generate/proto.py")["Messages"]("")
 for record in (CreateVm, EditVm, VmSummary):
     messages.add(record.__name__, record.model_json_schema(), record is not VmSummary)
