@@ -45,7 +45,9 @@ class Copier(Protocol):
     parts_bytes: int
     interrupted: bool
 
-    async def copy_page(self, page: Blocks) -> bytes: ...
+    async def copy_page(self, page: Blocks) -> bytes:
+        """Copy the offered blocks that exist locally into the file; return their bitmap."""
+
     async def stop(self) -> None: ...
 
 
@@ -71,18 +73,15 @@ class IncomingFile:
         self.journal: Journal | None = None
         self.copier: Copier | None = None
         self.transmission: Transmission | None = None
-        self.deduplicated = 0
-        """Bytes of whole chunks copied from other files."""
+        self.deduplicated = 0  # bytes of whole chunks copied from other files
         self.real_path = ""
-        """The real path of the destination."""
         self._transfer = transfer
         self._overwrite = overwrite
         self._journal_path = journal_path(
             transfer.context.incoming.directory(transfer.record.id), path
         )
         self._failure: NovaCronError | None = None
-        self._settled = trio.Event()
-        """Set once everything is written, or on failure."""
+        self._settled = trio.Event()  # set once everything is written, or on failure
         self._watching = trio.CancelScope()
 
     @property
@@ -102,8 +101,6 @@ class IncomingFile:
         return self.entry.size - (
             self.transmission.progress().done_bytes if self.transmission else 0
         )
-
-    # Data already present --------------------------------------------------------------------
 
     def read_journal(self) -> bool:
         """Open the journal; return whether one exists for this file version. Blocks."""
@@ -176,8 +173,6 @@ class IncomingFile:
             if self.journal is None:
                 self.journal = create_journal(self._journal_path, self.subject)
         self.part.checkpoint(self.journal, bits, leaves)
-
-    # Receiving -------------------------------------------------------------------------------
 
     def receive(self, link: Link) -> None:
         """Start receiving the missing chunks on *link*; raises LinkLostError."""
@@ -299,8 +294,6 @@ class IncomingFile:
             with contextlib.suppress(NovaCronError):
                 self.part.discard_data()
             self.remove_journal()
-
-    # Completion ------------------------------------------------------------------------------
 
     def interrupt(self) -> None:
         """Fail the incomplete file and wake the requests that wait for it."""

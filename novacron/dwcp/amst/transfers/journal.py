@@ -4,8 +4,7 @@ Appended to while receiving, and read on resume. It only lists durable chunks: t
 partial file first (:meth:`novacron.dwcp.amst.transfers.targets.PartFile.checkpoint` does both). The
 format, big-endian::
 
-    head    magic "NCAMSTJ1" | transfer 16 | position 4 | size 8 | chunk_bytes 4 | identity 32 |
-    CRC-32
+    head    magic "NCAMSTJ1" | transfer 16 | position 4 | size 8 | chunk_bytes 4 | identity 32 | CRC-32
     record  size of the body 4 | size of the runs in it 4 | CRC-32 | body: packed runs, their leaves
 
 The CRC-32s are chained (the first starts at zero) and cover the rest of their record. Reading stops
@@ -46,14 +45,12 @@ _MAX_BODY_BYTES: Final = _RECORD_CHUNKS * (4 + 20)
 class Subject(Record):
     """Identifies the file and version that a journal belongs to."""
 
-    transfer: bytes
-    """16 bytes."""
+    transfer: bytes  # 16 bytes
     position: int
     """Distinguishes the files of one transfer."""
     size: int
     chunk_bytes: int
-    identity: bytes
-    """32 bytes that change when the source does."""
+    identity: bytes  # 32 bytes that change when the source does
 
     @property
     def chunks(self) -> int:

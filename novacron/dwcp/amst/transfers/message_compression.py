@@ -101,8 +101,6 @@ class MessageCompressor:
                 for fault in self.codec.faults:
                     logger.warning("%s", fault)
 
-    # Negotiation -----------------------------------------------------------------------------
-
     async def _negotiate(self, session: PeerSession) -> None:
         await self._load_dictionaries()
         held = [Held(one.id, one.digest) for one in self.codec.dictionaries]
@@ -131,8 +129,6 @@ class MessageCompressor:
         held = {one.id: one.digest for one in request.held}
         chosen = self._agreed[session] = self.codec.best_shared_id(held)
         return pack(DictionariesAnswer(chosen))
-
-    # Bodies ----------------------------------------------------------------------------------
 
     def encode(self, session: PeerSession, message: bytes) -> bytes:
         """Compress *message* with the dictionary negotiated for *session*, if any."""
@@ -177,6 +173,7 @@ class MessageCompressor:
             self._sample_dir = None
 
     def statistics(self) -> dict[str, Any]:
+        """Return the loaded dictionaries, the one used with each peer, and load errors."""
         return {
             "dictionaries": [one.id for one in self.codec.dictionaries],
             "peers": {session.node_id: id for session, id in self._agreed.items()},

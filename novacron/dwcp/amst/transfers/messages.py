@@ -60,6 +60,7 @@ class Checked(Message):
 
     @classmethod
     def _read(cls, values: Mapping[str, Any]) -> Self:
+        """Build the message from decoded fields, including its nested messages."""
         values = dict(values)
         for name, kind in cls._inner.items():
             if isinstance(values[name], list):
@@ -340,10 +341,8 @@ class Pull(Checked):
     on_change: _OnChange
     priority: _Priority
     limit_bps: _Size
-    deadline_ms: _Size
-    """Relative to now; 0 for no deadline."""
-    again: _Flag
-    """Start the transfer even if it failed before."""
+    deadline_ms: _Size  # relative to now; 0 for no deadline
+    again: _Flag  # start the transfer even if it failed before
 
 
 class OpenStream(Checked):

@@ -40,8 +40,7 @@ class TransferOptions(Record):
     """The rate limit in bytes per second; 0 for none."""
     floor_bps: int = 0
     """Bytes per second reserved for this transfer against other traffic on the link."""
-    deadline_at: float | None = None
-    """Seconds since the epoch."""
+    deadline_at: float | None = None  # seconds since the epoch
     codec: str = ""
     """See :mod:`~novacron.dwcp.hde.choice`; empty: ``dwcp.hde.codec``."""
     tenant: str = ""

@@ -60,6 +60,7 @@ class Outgoing(Transfer):
         self._end_previous = record.again and not record.pulled
 
     async def run(self) -> None:
+        """Send the files with retries until done, failed or cancelled, and store the result."""
         error: NovaCronError | None = None
         with self._running, trio.move_on_after(max(0.0, self.seconds_left)) as timed:
             try:
@@ -211,6 +212,7 @@ class Outgoing(Transfer):
             await self.client.request_raw(message)
 
     async def control(self, action: str, limit_bps: int = 0) -> None:
+        """Pause, resume, cancel or rate-limit the outgoing transfer."""
         if action == "limit":
             self.options = self.options._replace(limit_bps=limit_bps)
             self.throttle.distribute_limit()

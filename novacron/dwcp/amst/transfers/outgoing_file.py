@@ -104,8 +104,11 @@ class Throttle:
 
 
 class OutgoingFile:
-    """A file being sent. Errors about the file itself are SourceChangedError, SourceReadError or
-    OSError; any other NovaCronError concerns the receiver or the link."""
+    """A file being sent.
+
+    Errors about the file itself are SourceChangedError, SourceReadError or OSError; any other
+    NovaCronError concerns the receiver or the link.
+    """
 
     def __init__(
         self, transfer: Transfer, throttle: Throttle, terms: AttemptParams, file: SourceFile
@@ -116,10 +119,8 @@ class OutgoingFile:
         self._file = file
         self._entry = file.entry
         self._chunks = chunk_count(file.entry.size, terms.chunk_bytes)
-        self._have: Have | None = None
-        """The whole chunks that the receiver has."""
-        self._parts: Sequence[Range] = ()
-        """The byte ranges that the receiver has of other chunks."""
+        self._have: Have | None = None  # the whole chunks that the receiver has
+        self._parts: Sequence[Range] = ()  # the byte ranges that it has of other chunks
 
     async def send(self, number: int, state: EntryState) -> bytes:
         """Send the file's missing chunks as object *number*; return its tree hash."""
