@@ -49,10 +49,8 @@ class SourceEntry(Record):
     """The zero-based index in walk order."""
     path: str
     """Relative, below the destination."""
-    kind: str
-    """``file`` or ``dir``."""
-    size: int
-    """Bytes; 0 for a directory."""
+    kind: str  # "file" or "dir"
+    size: int  # bytes; 0 for a directory
     mode: int
     """Permission bits, 0 to 0o777."""
     mtime_ns: int
@@ -203,8 +201,6 @@ class Sources:
         for place in self._parents.values():
             place.close()
 
-    # Roots ---------------------------------------------------------------------------------
-
     def _open_root(self, path: str) -> _Root:
         name = source_name(path)
         if not path or "\0" in path:
@@ -259,8 +255,6 @@ class Sources:
             with Descriptor(descriptor):
                 descriptor = os.open(part, flags | os.O_NOFOLLOW, dir_fd=descriptor)
         return descriptor
-
-    # The walk ------------------------------------------------------------------------------
 
     def _walk(self, root: _Root) -> Iterator[tuple[str, os.stat_result]]:
         found = self._stat_root(root)

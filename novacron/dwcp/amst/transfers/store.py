@@ -169,9 +169,6 @@ class IncomingStore:
             fsync_directory(self._directory)
 
 
-# --- Entries ----------------------------------------------------------------------------------
-
-
 def file_version(size: int, mtime_ns: int) -> bytes:
     """Hash a file's size and mtime into a 32-byte version, ignoring ctime and device changes."""
     return hashlib.sha256(f"novacron file version {size} {mtime_ns}".encode()).digest()
@@ -254,14 +251,12 @@ def journal_path(directory: Path, path: str) -> Path:
 
 
 def journal_index(path: str) -> int:
+    """Derive the number that identifies a file's journal from a hash of its path."""
     return int.from_bytes(_path_digest(path)[:4], "big")
 
 
 def _path_digest(path: str) -> bytes:
     return hashlib.sha256(path.encode("utf-8", "surrogateescape")).digest()[:16]
-
-
-# --- The files --------------------------------------------------------------------------------
 
 
 @contextmanager

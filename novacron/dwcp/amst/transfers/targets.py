@@ -307,9 +307,6 @@ def check_destination(place: PathHandle, *, overwrite: bool) -> None:
         )
 
 
-# --- Directories ------------------------------------------------------------------------------
-
-
 def create_directory(place: PathHandle) -> None:
     """Create a destination directory if needed; raise TargetExistsError if a file is there."""
     with _map_write_errors(place.path):
@@ -332,9 +329,6 @@ def finish_directory(place: PathHandle, mode: int, mtime_ns: int) -> None:
             os.fchmod(descriptor, mode & 0o777 | inherited)
             os.utime(descriptor, ns=(mtime_ns, mtime_ns))
             os.fsync(descriptor)
-
-
-# --- Internals --------------------------------------------------------------------------------
 
 
 @contextmanager

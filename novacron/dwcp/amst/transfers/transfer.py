@@ -36,8 +36,7 @@ MAX_ERRORS: Final = 20
 class Transfer(ABC):
     """One end of a transfer: a new one, or one restored from its *record* after a restart."""
 
-    role: ClassVar[str]
-    """``sender`` or ``receiver``."""
+    role: ClassVar[str]  # "sender" or "receiver"
 
     def __init__(self, context: Context, record: TransferRecord) -> None:
         self.context = context
@@ -189,6 +188,7 @@ class Transfer(ABC):
         await self.save()
 
     async def save(self) -> None:
+        """Write the transfer's state and progress to disk; a failure is only logged."""
         with trio.CancelScope(shield=True):
             async with self._saving:  # the newest state must be written last
                 self.record = self.record._replace(
