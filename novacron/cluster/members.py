@@ -37,7 +37,7 @@ MEMBERS: Final = Collection("members", MemberRecord)
 
 
 class CertificateRecord(SharedRecord):
-    """See :class:`novacron.security.pki.ledger.Issued`."""
+    """An issued certificate, as stored in the cluster state."""
 
     serial: str
     node_id: str
@@ -113,6 +113,7 @@ class MemberSync:
         self._has_superseded = False
 
     async def run(self) -> None:
+        """Keep the member records in the cluster state and the gossiped member list in sync."""
         self._collections.subscribe(MEMBERS, self._apply_to_network)
         self._collections.subscribe_reload(self._publish_members)
         for node_id in list(self._collections.view(MEMBERS)):
@@ -147,8 +148,7 @@ class MemberSync:
             logger.warning("this node was removed from the cluster while running; rejoining")
             members.bump_incarnation(record.since)
         elif record.since > members.own.since and not self._has_superseded:
-            # The clock was set back. Only once: two nodes with one id would outbid each other
-            # forever.
+            # The clock was set back. Only once: two nodes with one id would outbid forever.
             self._has_superseded = True
             members.bump_incarnation(record.since)
 

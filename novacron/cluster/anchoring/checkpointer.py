@@ -68,6 +68,7 @@ class Checkpointer(ObservableComponent):
         self._last_success = 0.0
 
     async def initialize(self, nursery: trio.Nursery) -> None:
+        """Start the periodic audit log checkpoints if the database is shared."""
         if not self._shared:
             return
         self._scope = trio.CancelScope()
@@ -76,10 +77,7 @@ class Checkpointer(ObservableComponent):
         nursery.start_soon(self._run_checkpoints)
 
     def _load_checkpoints(self) -> Checkpoints:
-        """Return the checkpoint writer, importing and creating it on first use. Blocks.
-
-        It outlives component restarts, so that detected conflicts stay reported.
-        """
+        """Return the checkpoint writer, which keeps its conflicts across restarts. Blocks."""
         if self._anchors is None:
             from novacron.cluster.anchoring.checkpoints import Checkpoints
 
@@ -115,6 +113,7 @@ class Checkpointer(ObservableComponent):
             self._last_success = trio.current_time()
 
     async def shutdown(self) -> None:
+        """Stop the periodic checkpoints and write a final one."""
         self._scope.cancel()
         running, self._running = self._running, False
         if running:
@@ -122,6 +121,7 @@ class Checkpointer(ObservableComponent):
                 await self._write_checkpoint()
 
     async def health_check(self, depth: HealthDepth) -> Health:
+        """Report degraded if the audit log contradicts a checkpoint or checkpoints keep failing."""
         misfits = {} if self._anchors is None else self._anchors.conflicts
         if misfits:
             anchor, why = next(iter(misfits.items()))
@@ -139,5 +139,6 @@ class Checkpointer(ObservableComponent):
         return HEALTHY
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the latest audit checkpoint, any conflicts and the last failure."""
         found = {} if self._anchors is None else self._anchors.statistics()
         return {"anchored": self._shared, **found, "failure": self._failure or None}

@@ -145,10 +145,7 @@ class Checkpoints:
         """Whether the database forbids changing checkpoints; None until checked."""
 
     async def add_checkpoint(self) -> bool:
-        """Checkpoint the end of the audit log; return False if the log has not grown.
-
-        Raises DatabaseError, after which a retry is safe.
-        """
+        """Checkpoint the audit log; return False if it has not grown. Retry on DatabaseError."""
         end = await trio.to_thread.run_sync(self._last_record)
         if end is None or (self.last is not None and end == (self.last.seq, self.last.hash)):
             return False
@@ -168,6 +165,7 @@ class Checkpoints:
         return True
 
     def statistics(self) -> dict[str, Any]:
+        """Return the latest checkpoint's position and time, and the conflicts found."""
         last = self.last
         return {
             "last_seq": None if last is None else last.seq,
@@ -180,10 +178,8 @@ class Checkpoints:
         }
 
     def _last_record(self) -> tuple[int, str] | None:
-        """Return the sequence number and hash of the last durable audit record, or None. Blocks.
-
-        Prefers the head file, since the CLI also appends to the log.
-        """
+        """Return the last durable audit record's sequence number and hash, or None. Blocks."""
+        # Prefer the head file, since the CLI also appends to the log.
         try:
             head = self._audit.head.read()
         except (OSError, ValueError):

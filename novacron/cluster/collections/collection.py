@@ -24,11 +24,7 @@ T = TypeVar("T", bound=SharedRecord)
 
 
 class Collection(Generic[T]):
-    """A named set of typed records in the cluster state, declared as a module constant.
-
-    Args:
-      name: Part of every key, so it must never change. Contains no slash.
-    """
+    """A typed set of cluster state records; *name* is in every key, so is fixed and has no slash."""
 
     def __init__(self, name: str, record: type[T], *, voters_only: bool = False) -> None:
         self.name = name
@@ -36,9 +32,11 @@ class Collection(Generic[T]):
         self._record = record
 
     def put(self, key: str, record: T) -> Put:
+        """Build the commit operation that stores *record* under *key*."""
         return Put(self.prefix + key, record.model_dump_json().encode())
 
     def delete(self, key: str) -> Delete:
+        """Build the commit operation that deletes the record under *key*."""
         return Delete(self.prefix + key)
 
     def expect(self, key: str, revision: Revision | None) -> Expect:

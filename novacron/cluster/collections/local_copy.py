@@ -60,6 +60,7 @@ class LocalCopy:
         self.save({key: records.get(key) for key in keys if stored.get(key) != records.get(key)})
 
     def close(self) -> None:
+        """Close the replica's SQLite connection."""
         connection, self._connection = self._connection, None
         if connection is not None:
             with contextlib.suppress(sqlite3.Error):

@@ -47,12 +47,7 @@ MAX_CONCURRENT_PUBLISHES: Final = 16
 
 
 class Collections:
-    """Access to the typed records in the cluster state, with a local replica.
-
-    Args:
-      path: The replica's file.
-      is_voter: Whether this node may change ``voters_only`` collections.
-    """
+    """The cluster's typed records, with a local replica in the file *path*."""
 
     def __init__(self, store: StateStore, path: Path, is_voter: Callable[[], bool]) -> None:
         self.is_voter = is_voter
@@ -74,8 +69,6 @@ class Collections:
         self._publications: dict[str, Callable[[], Any]] = {}
         self._publish_requested = trio.Event()
         self._watch_scope = trio.CancelScope()
-
-    # --- The local replica-------------------------------------------------------------------------
 
     def view(self, collection: Collection[T]) -> Mapping[str, T]:
         """Return a live view of the readable records by key; never iterate it across ``await``."""
@@ -102,11 +95,10 @@ class Collections:
         self._reload_subscribers.append(reloaded)
 
     def unsubscribe(self, callback: Callable[..., None]) -> None:
+        """Stop notifying *callback* of record changes and reloads."""
         self._reload_subscribers = [one for one in self._reload_subscribers if one != callback]
         for callbacks in self._subscribers.values():
             callbacks[:] = [one for one in callbacks if one != callback]
-
-    # --- The state ---------------------------------------------------------------------------------
 
     async def read(
         self, collection: Collection[T], key: str, *, within: float = DEFAULT_TIMEOUT_SECONDS
@@ -187,12 +179,12 @@ class Collections:
         self._publications[collection.prefix + key] = partial(self.update, collection, key, change)
         self._publish_requested.set()
 
-    # --- Lifecycle---------------------------------------------------------------------------------
-
     async def open(self) -> None:
+        """Load the saved replica of the cluster's records from disk."""
         self._values = await trio.to_thread.run_sync(self._copy.load)
 
     async def run(self) -> None:
+        """Keep the replica in sync with the cluster state and publish pending updates."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._save_loop)
@@ -297,8 +289,7 @@ class Collections:
                 changes = {key: self._values.get(key) for key in keys}
                 await trio.to_thread.run_sync(self._copy.save, changes)
         except OSError as exc:
-            # Retry with the next change. A full disk must not stop the node from watching the
-            # state.
+            # Retry with the next change: a full disk must not stop the watch.
             self._save_all = True
             if str(exc) != self._save_failure:
                 logger.warning("cannot save the cluster state replica: %s", exc)

@@ -27,10 +27,7 @@ class Lease:
         self._expires_at: float | None = None
 
     def renew(self, sent_at: float, seconds: float = LEASE_SECONDS) -> None:
-        """Extend the lease by *seconds*, counted from when the confirmed heartbeat was sent.
-
-        Counting from the response would add the round trip, which observers do not wait for.
-        """
+        """Extend the lease by *seconds* from when the confirmed heartbeat was sent, not answered."""
         if sent_at >= self._sent_at:
             self._sent_at, self._expires_at = sent_at, sent_at + seconds - STOP_MARGIN_SECONDS
 

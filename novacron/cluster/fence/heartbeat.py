@@ -92,11 +92,7 @@ class Heartbeat:
 
 
 class FailureDetector:
-    """Detects failed nodes from their heartbeat counters.
-
-    Args:
-      removed: Ids of the nodes that were removed from the cluster.
-    """
+    """Detects failed nodes from their heartbeats; *removed* returns the ids of removed nodes."""
 
     def __init__(
         self,
@@ -170,10 +166,8 @@ class FailureDetector:
     async def fence(self, node: str, *, confirmed: bool = False) -> Revision | None:
         """Fence a failed node so that it cannot renew its lease; return None if it is alive.
 
-        Otherwise returns the fence's revision, for :meth:`.Owners.switch_master_key`.
-
-        Args:
-          confirmed: An operator confirmed that it is off, so :meth:`unconfirmed_nodes` qualify too.
+        Otherwise returns the fence's revision, for :meth:`.Owners.take_over`. With *confirmed*, an
+        operator has confirmed that it is off, so :meth:`unconfirmed_nodes` qualify too.
         """
         key = HEARTBEAT_PREFIX + node
         entry = self._beats.get(key)

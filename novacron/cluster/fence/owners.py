@@ -31,6 +31,7 @@ class Owners:
         self._prefix = prefix
 
     async def find(self, resource: str) -> Owner | None:
+        """Return the node that owns *resource* and its fencing token, or None."""
         entry = await self._store.get(self._key(resource))
         return None if entry is None else Owner(entry.value.decode(), entry.revision)
 
@@ -68,10 +69,8 @@ class Owners:
     ) -> Revision | None:
         """Take over an unowned or fenced node's resource and return the new token.
 
-        Returns None if the owner has returned or another node was first.
-
-        Args:
-          fence: The revision from :meth:`.FailureDetector.fence`; required unless it is unowned.
+        Returns None if the owner has returned or another node was first. *fence* is the revision
+        from :meth:`.FailureDetector.fence`, required unless the resource is unowned.
         """
         expected = [Expect(self._key(resource), owner.token)]
         if owner.node != UNOWNED:

@@ -55,8 +55,7 @@ _RESTORABLE_TRUST_PREFIXES: Final = (
     f"{VOTERS_ONLY_PREFIX}certificates/",
     f"{VOTERS_ONLY_PREFIX}revocations/",
 )
-"""The other voter-only collections hold tokens, and a missing token may have been revoked or used.
-"""
+"""The other voter-only records are tokens, and a missing one may have been revoked or used."""
 
 
 class Backups:
@@ -76,10 +75,7 @@ class Backups:
         self._restoring = trio.Lock()
 
     async def download(self, id: str, offset: int) -> tuple[JsonObject, bytes]:
-        """Return the metadata and one chunk of backup *id*, creating a backup if *id* is empty.
-
-        Raises StateError without a quorum, or if the backup is unknown.
-        """
+        """Return the metadata and a chunk of backup *id*, or of a new one. Raises StateError."""
         if not id:
             # Read first, so that a state reset in between is not taken to predate the backup.
             started_over = await self._read_reset_marker()

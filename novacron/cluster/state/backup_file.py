@@ -28,7 +28,6 @@ class Backup(Record):
     started_over: str
     """The reset marker, which distinguishes this state from one that replaced it."""
     records: Mapping[str, bytes]
-    """By full key in the cluster state."""
 
 
 def encode(backup: Backup) -> bytes:

@@ -37,7 +37,8 @@ class Candidate(Protocol):
     in_cluster: trio.Event
 
     @property
-    def is_founder(self) -> bool: ...
+    def is_founder(self) -> bool:
+        """Whether this node founded the cluster."""
 
 
 async def find_cluster_state(service: Candidate) -> None:
