@@ -54,11 +54,10 @@ class StateClient(StateStore):
         """Forget the latest revision seen, after switching to a state with other revisions."""
         self._latest = ZERO_REVISION
 
-    # --- Reading -----------------------------------------------------------------------------------
-
     async def get(
         self, key: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Entry | None:
+        """Read one key from the cluster state, retrying across endpoints."""
         check_key(key)
         eventual = reads == "eventual"
 
@@ -73,6 +72,7 @@ class StateClient(StateStore):
     async def list(
         self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
+        """List the cluster state's entries under *prefix*, all at one revision."""
         eventual = reads == "eventual"
 
         async def read(engine: Engine) -> Listing:
@@ -109,8 +109,6 @@ class StateClient(StateStore):
         if before != ZERO_REVISION and revision.epoch > before.epoch:
             self._new_epoch()
 
-    # --- Changing ----------------------------------------------------------------------------------
-
     async def commit(
         self,
         expected: Sequence[Expect],
@@ -118,6 +116,7 @@ class StateClient(StateStore):
         *,
         within: float = DEFAULT_TIMEOUT_SECONDS,
     ) -> Revision | None:
+        """Apply *changes* atomically if the conditions hold; return the revision, or None."""
         check_commit(expected, changes)
         what = f"cannot write {changes[0].key}" if changes else "cannot write to the cluster state"
         commit = Commit(tuple(expected), tuple(changes))
@@ -126,9 +125,9 @@ class StateClient(StateStore):
             self._track_revision(revision)
         return revision
 
-    # --- Watching ----------------------------------------------------------------------------------
-
     def watch(self, prefix: str, after: Revision) -> _ResumingWatch:
+        """Watch the keys under *prefix* for changes, resuming after an endpoint fails."""
+
         async def open_watch(position: Revision) -> EngineWatch:
             return await self._ways.call_with_retry(
                 lambda engine: engine.watch(prefix, position),
@@ -147,6 +146,7 @@ class _ResumingWatch:
         self._watch: EngineWatch | None = None
 
     async def next(self) -> Sequence[Change]:
+        """Wait for the next changes, reopening the watch if its endpoint is lost."""
         while True:
             if self._watch is None:
                 self._watch = await self._open_watch(self.position)

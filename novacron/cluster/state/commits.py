@@ -26,8 +26,6 @@ MAX_BATCHES_IN_FLIGHT: Final = 2
 
 
 class _PendingCommit:
-    """A queued commit and its result."""
-
     __slots__ = ("commit", "failure", "group", "keys", "made", "size")
 
     def __init__(self, commit: Commit) -> None:
@@ -69,11 +67,7 @@ class _Lane:
 
 
 class CommitBatcher:
-    """Batches commits to the cluster state.
-
-    Args:
-      name: Identifies this client's writes, so it must be unique.
-    """
+    """Batches commits to the cluster state; *name* identifies this writer and must be unique."""
 
     def __init__(self, name: str, ways: Endpoints) -> None:
         self._ways = ways

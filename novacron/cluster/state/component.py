@@ -74,6 +74,7 @@ class State(Announcer, ObservableComponent):
         self._opened = trio.Event()
 
     async def initialize(self, nursery: trio.Nursery) -> None:
+        """Register the peer request handlers and start the state service when it is needed."""
         if self._opened.is_set():
             # Replace the events only if they fired, so that existing waiters survive a restart.
             self._start_requested, self._opened = trio.Event(), trio.Event()
@@ -82,6 +83,7 @@ class State(Announcer, ObservableComponent):
         nursery.start_soon(self._run)
 
     async def announce(self) -> None:
+        """Let the state service start, now that the node is ready."""
         self._ready.set()
 
     @property
@@ -97,10 +99,7 @@ class State(Announcer, ObservableComponent):
         return (await self.service()).collections
 
     async def wait_started(self) -> Service:
-        """Wait until the state service is running and return it, without starting it.
-
-        For background work: on a standalone node it waits indefinitely.
-        """
+        """Wait for the state service without starting it; a standalone node waits forever."""
         await self._opened.wait()
         assert self._service is not None
         return self._service
@@ -128,6 +127,7 @@ class State(Announcer, ObservableComponent):
         return self._service
 
     async def backups(self) -> Backups:
+        """Return the service that backs up and restores the cluster's records."""
         return (await self.service()).backups
 
     async def describe(self) -> JsonObject:
@@ -138,11 +138,7 @@ class State(Announcer, ObservableComponent):
         return await cluster_status(service)
 
     async def recover(self, *, others_stay_off: bool, start_over: bool = False) -> JsonObject:
-        """Recover from quorum loss with this node's data, or reset the state; return the status.
-
-        Raises:
-          VoterRefusedError: recovery is unsafe or unnecessary.
-        """
+        """Recover a lost quorum, or reset the state; raise VoterRefusedError if that is unsafe."""
         service = await self.service()
         from novacron.cluster.state import reset
         from novacron.cluster.state.voters.recovery import recover
@@ -193,19 +189,23 @@ class State(Announcer, ObservableComponent):
         return handle_request
 
     async def health_check(self, depth: HealthDepth) -> Health:
+        """Report degraded if the cluster state service has a problem."""
         trouble = self._service.health_problem if self._service is not None else ""
         if trouble:
             return Health(HealthState.DEGRADED, f"{trouble}; see novacron cluster status")
         return HEALTHY
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the state service's statistics, or none if it has not started."""
         return {} if self._service is None else self._service.statistics()
 
     async def drain(self) -> None:
+        """End peers' long polls on the cluster state before shutdown."""
         if self._service is not None:
             self._service.server.drain()
 
     async def shutdown(self) -> None:
+        """Remove the peer request handlers and close the state service."""
         for method in _METHODS:
             self._network.remove_handler(method)
         service, self._service = self._service, None

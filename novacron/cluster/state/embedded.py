@@ -1,7 +1,4 @@
-"""The cluster state of a single node: etcd's semantics in a SQLite file.
-
-Recent changes are retained for watches that start at an earlier revision.
-"""
+"""The cluster state of a single node: etcd's semantics, with watch history, in a SQLite file."""
 
 from __future__ import annotations
 
@@ -81,13 +78,15 @@ COMMIT;
         self.frozen = False
         """Set during migration to etcd; writes are rejected."""
         self._commits = 0
-        """Counted since the file was opened."""
         self._waiters = trio.lowlevel.ParkingLot()
 
     async def head(self) -> Head:
+        """Return the state file's epoch, revision number and compaction point."""
         return await self._call(_read_head)
 
     async def get(self, key: str, *, eventual: bool) -> tuple[Entry | None, Revision]:
+        """Read the entry for *key* and the current revision from the local state file."""
+
         def work(raw: sqlite3.Connection) -> tuple[Entry | None, Revision]:
             head = _current_head(raw)
             row = raw.execute(
@@ -100,6 +99,8 @@ COMMIT;
     async def page(
         self, prefix: str, after: str, at: Revision | None, *, eventual: bool
     ) -> Page | None:
+        """Read a page of entries under *prefix*; return None if revision *at* is outdated."""
+
         def work(raw: sqlite3.Connection) -> Page | None:
             head = _current_head(raw)
             revision = Revision(head.epoch, head.number)
@@ -116,6 +117,8 @@ COMMIT;
         return await self._run_query(work)
 
     async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
+        """Apply the commits whose conditions hold to the state file, once per ticket."""
+
         def work(raw: sqlite3.Connection) -> Outcome:
             if self.frozen:
                 raise StateUnavailableError(self.name, why="the state is being migrated to etcd")
@@ -153,6 +156,7 @@ COMMIT;
         return outcome
 
     async def watch(self, prefix: str, after: Revision) -> _Watch:
+        """Open a watch on the keys under *prefix* in the local state file."""
         watch = _Watch(self, prefix, after)
         await watch.check()
         return watch
@@ -178,8 +182,6 @@ COMMIT;
 
         await self._change(work)
 
-    # --- For watches -------------------------------------------------------------------------------
-
     async def changes(self, prefix: str, after: Revision) -> tuple[list[Change], Revision]:
         """Return the changes under *prefix* since *after*, or raise StateCompactedError."""
 
@@ -202,7 +204,7 @@ COMMIT;
         return self._commits
 
     async def wait_commit(self, after: int) -> None:
-        """Wait until :attr:`commits` exceeds *after*."""
+        """Wait until :attr:`commit_count` exceeds *after*."""
         while self._commits == after:
             await self._waiters.park()
 
@@ -225,7 +227,7 @@ COMMIT;
             raise StateUnavailableError(self.name, why=str(exc)) from exc
 
     def _after_recovery(self, raw: sqlite3.Connection) -> None:
-        # Revision numbers assigned since the backup will be reused.
+        """Start a new epoch, since revision numbers assigned after the backup will be reused."""
         raw.execute(
             "UPDATE head SET epoch = ?, compacted = number", (next_epoch(_read_head(raw).epoch),)
         )
@@ -242,6 +244,7 @@ class _Watch:
         await self._state.changes(self._prefix, self._position)
 
     async def next(self) -> tuple[Sequence[Change], Revision]:
+        """Wait for the next changes under the watched prefix."""
         while True:
             commits = self._state.commits
             found, revision = await self._state.changes(self._prefix, self._position)
@@ -251,10 +254,8 @@ class _Watch:
             await self._state.wait_commit(commits)
 
     async def aclose(self) -> None:
+        """Do nothing: a watch on the state file holds no resources."""
         await trio.lowlevel.checkpoint()
-
-
-# --- In a worker thread ----------------------------------------------------------------------------
 
 
 def _read_head(raw: sqlite3.Connection) -> Head:

@@ -29,8 +29,6 @@ MAX_BACKOFF_SECONDS: Final = 0.5
 
 
 class Attempts:
-    """The outcome so far of one request's attempts."""
-
     __slots__ = ("doubt", "why")
 
     def __init__(self) -> None:
@@ -50,10 +48,9 @@ class Endpoints:
     async def call_with_retry(
         self, call: Callable[[Engine], Awaitable[T]], deadline: float, what: str, attempts: Attempts
     ) -> T:
-        """Return the result of *call* on the first engine that responds.
+        """Return *call*'s result from the first engine that responds, or raise at *deadline*.
 
-        Raises StateUnavailableError at *deadline*; *attempts* shows whether it may have been
-        applied.
+        On StateUnavailableError, *attempts* shows whether the call may have been applied.
         """
         timeout, pause = FIRST_ATTEMPT_SECONDS, MIN_BACKOFF_SECONDS
         while True:

@@ -35,7 +35,7 @@ class Ticket(Record):
 
 
 class Commit(Record):
-    """See :meth:`~novacron.cluster.state.store.StateStore.commit`."""
+    """The conditions and changes of one atomic write to the cluster state."""
 
     expected: tuple[Expect, ...]
     changes: tuple[Put | Delete, ...]
@@ -45,8 +45,7 @@ class Outcome(Record):
     revision: Revision
     """The revision of the writer's last change, as in a ticket."""
     made: tuple[bool, ...] | None
-    """Whether each commit's conditions held. None if the ticket was stale and nothing was applied.
-    """
+    """Whether each commit's conditions held; None if a stale ticket left all unapplied."""
 
 
 class Page(Record):
@@ -54,20 +53,17 @@ class Page(Record):
     revision: Revision
     """The revision of the whole state when the page was read."""
     more: bool
-    """Whether more entries follow."""
 
 
 class EngineWatch(Protocol):
     async def next(self) -> tuple[Sequence[Change], Revision]:
         """Return the next changes, possibly none, and the revision up to which they are complete.
 
-        Raises:
-          StateCompactedError: see :class:`~novacron.cluster.state.store.Watch`.
-          StateUnavailableError: the endpoint was lost; open a new watch.
+        Raises StateCompactedError, or StateUnavailableError if a new watch must be opened.
         """
-        ...
 
-    async def aclose(self) -> None: ...
+    async def aclose(self) -> None:
+        """Stop the watch and release its connection."""
 
 
 def next_epoch(epoch: int) -> int:
@@ -85,20 +81,17 @@ class Engine(Protocol):
     @property
     def name(self) -> str:
         """The endpoint's name, for messages."""
-        ...
 
     async def get(self, key: str, *, eventual: bool) -> tuple[Entry | None, Revision]:
         """Return the entry for *key* and the current revision of the whole state."""
-        ...
 
     async def page(
         self, prefix: str, after: str, at: Revision | None, *, eventual: bool
     ) -> Page | None:
         """Return a page of entries after key *after* at revision *at*, or None if compacted."""
-        ...
 
     async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
         """Apply each commit whose conditions hold; the commits must not share keys."""
-        ...
 
-    async def watch(self, prefix: str, after: Revision) -> EngineWatch: ...
+    async def watch(self, prefix: str, after: Revision) -> EngineWatch:
+        """Open a watch on the keys under *prefix*, from revision *after*."""

@@ -66,6 +66,7 @@ class Connection:
         """Whether the connection cannot be reused."""
 
     async def post(self, path: str, body: bytes, headers: Headers) -> tuple[int, bytes]:
+        """Send a POST request to etcd and return the status code and the whole body."""
         status = await self.send_request(path, body, headers)
         parts = []
         while part := await self.receive():
@@ -121,13 +122,10 @@ CONNECTION_ERRORS: Final = (
 
 
 def parse_response(url: str, status: int, body: bytes) -> JsonObject:
-    """Parse an etcd response body as a JSON object.
+    """Parse an etcd response body as a JSON object, or raise an error that quotes it.
 
-    Proxies, and etcd itself for requests that miss its gateway, send plain-text errors.
-
-    Raises:
-      StateUnavailableError: the request was rejected in plain text, which the error quotes.
-      StateUnknownError: likewise, but the status does not show whether it took effect.
+    Proxies, and etcd for requests that miss its gateway, send plain-text errors. These raise
+    StateUnavailableError, or StateUnknownError if the status leaves the outcome open.
     """
     with contextlib.suppress(ValueError):
         response = json.loads(body or b"{}")
@@ -143,8 +141,6 @@ def parse_response(url: str, status: int, body: bytes) -> JsonObject:
 
 
 class ConnectionPool:
-    """A pool of connections to one etcd member."""
-
     def __init__(self, address: Address, headers: Headers = ()) -> None:
         self.address = address
         self.headers = headers
@@ -153,9 +149,7 @@ class ConnectionPool:
     async def post(self, path: str, body: JsonObject) -> tuple[int, JsonObject]:
         """Post a JSON request to etcd and return the status code and parsed response.
 
-        Raises:
-          StateUnavailableError: the member did not receive the request.
-          StateUnknownError: it may have received it.
+        Raises StateUnknownError if the member may have received it, else StateUnavailableError.
         """
         data = json.dumps(body, separators=(",", ":")).encode()
         connection = self._idle.pop() if self._idle else await self.dial()

@@ -33,9 +33,11 @@ class EtcdEngine:
 
     @property
     def name(self) -> str:
+        """The etcd member's URL, for messages."""
         return self.member.name
 
     async def get(self, key: str, *, eventual: bool) -> tuple[Entry | None, Revision]:
+        """Read the entry for *key* and the current revision from etcd."""
         found, revision = await self._read_range({"key": to_base64(KEY_PREFIX + key)}, eventual)
         rows = found.get("kvs", ())
         return (_parse_entry(rows[0], revision.epoch) if rows else None), revision
@@ -43,6 +45,7 @@ class EtcdEngine:
     async def page(
         self, prefix: str, after: str, at: Revision | None, *, eventual: bool
     ) -> Page | None:
+        """Read a page of entries under *prefix* from etcd; return None if *at* was compacted."""
         begin = f"{after}\0" if after else prefix
         request_range = {
             "key": to_base64(KEY_PREFIX + begin),
@@ -83,6 +86,7 @@ class EtcdEngine:
         return int(b64decode(rows[0]["value"]))
 
     async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
+        """Apply the commits in one etcd transaction, at most once per ticket."""
         epoch, writer = ticket.seen.epoch, to_base64(WRITER_PREFIX + ticket.writer)
         request = to_base64(ticket.request)
         success: list[JsonObject] = [{"request_put": {"key": writer, "value": request}}]
@@ -142,6 +146,7 @@ class EtcdEngine:
         )
 
     async def watch(self, prefix: str, after: Revision) -> _Watch:
+        """Open an etcd watch on the keys under *prefix*, from revision *after*."""
         stream = await self.member.watch(
             {
                 "key": to_base64(KEY_PREFIX + prefix),
@@ -221,6 +226,7 @@ class _Watch:
         self._raise_if_cancelled(await self._stream.next())
 
     async def next(self) -> tuple[Sequence[Change], Revision]:
+        """Wait for etcd's next watch events; return them and the revision reached."""
         found = await self._stream.next()
         self._raise_if_cancelled(found)
         epoch = self._position.epoch

@@ -29,8 +29,6 @@ _HTTP_OK: Final = 200
 
 
 class MemberInfo(Record):
-    """An entry of etcd's member list."""
-
     id: int
     name: str
     """Empty until the member has started."""
@@ -39,8 +37,6 @@ class MemberInfo(Record):
 
 
 class MemberStatus(Record):
-    """The status that an etcd member reports about itself."""
-
     id: int
     leader: int
     """The leader's member id; 0 if there is none."""
@@ -66,10 +62,11 @@ class Member:
 
     @property
     def name(self) -> str:
+        """The etcd member's client URL, for messages."""
         return self.connections.address.url
 
     async def ask(self, path: str, body: JsonObject) -> JsonObject:
-        """Call ``/v3/<path>`` on etcd's gateway, authenticating first if necessary."""
+        """Post a JSON request to etcd's ``/v3/<path>`` and return the response; logs in first."""
         if self._login is not None and not self.connections.headers:
             token = await self._login(self)
             self.connections.headers = [(b"authorization", token.encode())]
@@ -98,12 +95,11 @@ class Member:
         return Stream(self.name, connection, status)
 
     async def aclose(self) -> None:
+        """Close the idle connections to the etcd member."""
         await self.connections.aclose()
 
-    # --- Members -----------------------------------------------------------------------------------
-
     async def seats(self) -> list[MemberInfo]:
-        """Return the etcd cluster's members, as known to this member."""
+        """List the etcd cluster's members, voters and learners, as this member knows them."""
         response = await self.ask("cluster/member/list", {})
         return [_parse_member(row) for row in response.get("members", ())]
 
@@ -136,6 +132,7 @@ class Member:
         await self._change_membership("update", {"ID": str(id), "peerURLs": [peer_url]})
 
     async def remove(self, id: int) -> None:
+        """Remove member *id* from the etcd cluster."""
         await self._change_membership("remove", {"ID": str(id)})
 
     async def _change_membership(self, action: str, body: JsonObject) -> JsonObject:
@@ -146,8 +143,6 @@ class Member:
         with trio.move_on_after(MEMBERSHIP_TIMEOUT_SECONDS):
             return await self.ask(f"cluster/member/{action}", body)
         raise StateUnknownError(self.name, why=f"etcd member {action} timed out")
-
-    # --- Maintenance ------------------------------------------------------------------------------
 
     async def alarms(self) -> list[Alarm]:
         response = await self.ask("maintenance/alarm", {"action": "GET"})
