@@ -37,14 +37,17 @@ class HybridStore(StateStore):
     async def get(
         self, key: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Entry | None:
+        """Read one key from the gossip or the Raft store, depending on its prefix."""
         return await self._store_for(key).get(key, reads, within=within)
 
     async def list(
         self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
+        """List the entries under *prefix* from the gossip or the Raft store."""
         return await self._store_for(prefix).list(prefix, reads, within=within)
 
     def watch(self, prefix: str, after: Revision) -> Watch:
+        """Watch the keys under *prefix* in the gossip or the Raft store."""
         return self._store_for(prefix).watch(prefix, after)
 
     async def commit(
@@ -54,13 +57,13 @@ class HybridStore(StateStore):
         *,
         within: float = DEFAULT_TIMEOUT_SECONDS,
     ) -> Revision | None:
+        """Apply *changes* atomically in the gossip or the Raft store, depending on their keys."""
         if any(item.key.startswith(PREFIX) for item in (*expected, *changes)):
             return await self._gossip.commit(expected, changes, within=within)
         deadline = trio.current_time() + within
         if self._mode.gossip_reason:
-            # Probe first: without a leader, a write may be applied long after its caller gave up.
-            # Do not wait for gossip mode to end, though: VMs stay frozen until a heartbeat
-            # succeeds.
+            # Probe first: without a leader, a write may apply long after its caller gave up. But do
+            # not wait for gossip mode to end: VMs stay frozen until a heartbeat succeeds.
             check_commit(expected, changes)
             try:
                 await self._consensus.get(PROBE_KEY, within=within)

@@ -45,15 +45,13 @@ _ERRORS_BY_CODE: Final = {
 
 
 class Keepers(Record):
-    """The voter list: the nodes that store the cluster state."""
+    """The nodes that store the cluster state; ordered by epoch, then number."""
 
     epoch: int
     number: int
-    """Lists are ordered by epoch, then number."""
     engine: str
     """``embedded`` or ``etcd``."""
     nodes: tuple[str, ...]
-    """Node ids of the voters."""
     copies: tuple[str, ...] = ()
     """Node ids of the learners."""
     origin: int = 0
@@ -64,11 +62,12 @@ class Keepers(Record):
 
     @property
     def origin_epoch(self) -> int:
+        """The epoch in which this state was created, or its current epoch if unknown."""
         return self.origin or self.epoch
 
 
 class About(Record):
-    """A node's report about itself."""
+    """A node's report about its etcd member and its ability to vote."""
 
     keepers: Keepers | None
     url: str
@@ -134,9 +133,6 @@ def raise_for_error(response: Mapping[str, Any]) -> None:
     if "error" in response:
         kind = _ERRORS_BY_CODE.get(response["error"], StateError)
         raise kind(str(response["what"]), why=str(response["why"]), remedy=str(response["remedy"]))
-
-
-# --- Records in bodies -------------------------------------------------------------------------------
 
 
 def encode_entry(entry: Entry) -> list[Any]:

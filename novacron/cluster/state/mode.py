@@ -33,12 +33,7 @@ FORCED_GOSSIP_REASON: Final = "dwcp.ass.mode is gossip"
 
 
 class Mode:
-    """Tracks whether this node is in gossip mode.
-
-    Args:
-      consensus: The store replicated by the voters.
-      forced: Stay in gossip mode even if a leader is reachable.
-    """
+    """Tracks whether this node is in gossip mode; *forced* keeps it there despite a leader."""
 
     def __init__(self, consensus: StateStore, gossip: GossipStore, *, forced: bool = False) -> None:
         self.forced = forced
@@ -48,6 +43,7 @@ class Mode:
         self._gossip = gossip
 
     async def run(self) -> None:
+        """Probe for a Raft leader every second, entering or leaving gossip mode accordingly."""
         await self._set_gossip_reason(self.gossip_reason)
         good = 0
         while not self.forced:

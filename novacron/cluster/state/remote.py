@@ -32,11 +32,11 @@ RESPONSE_TIMEOUT_SECONDS: Final = 10.0
 
 
 class Sessions(Protocol):
-    """The part of :class:`novacron.network.Network` that this engine uses."""
+    def session(self, node_id: str) -> PeerSession | None:
+        """Return the open session with a node, or None."""
 
-    def session(self, node_id: str) -> PeerSession | None: ...
-
-    async def reach(self, node: str) -> PeerSession: ...
+    async def reach(self, node: str) -> PeerSession:
+        """Return a session with a node, connecting if necessary."""
 
 
 class RemoteEngine:
@@ -46,9 +46,11 @@ class RemoteEngine:
 
     @property
     def name(self) -> str:
+        """The voter's short node id, for messages."""
         return f"node {self.node[:8]}"
 
     async def get(self, key: str, *, eventual: bool) -> tuple[Entry | None, Revision]:
+        """Read the entry for *key* and the current revision through the voter."""
         response = await self._request(READ, {"key": key, "eventual": eventual})
         entry = response["entry"]
         revision = decode_revision(response["revision"])
@@ -57,6 +59,7 @@ class RemoteEngine:
     async def page(
         self, prefix: str, after: str, at: Revision | None, *, eventual: bool
     ) -> Page | None:
+        """Read a page of entries under *prefix* through the voter; None if *at* was compacted."""
         response = await self._request(
             READ, {"prefix": prefix, "after": after, "at": at and list(at), "eventual": eventual}
         )
@@ -66,6 +69,7 @@ class RemoteEngine:
         return Page(entries, decode_revision(response["revision"]), response["more"])
 
     async def apply(self, ticket: Ticket, commits: Sequence[Commit]) -> Outcome:
+        """Send the commits to the voter, which applies them at most once per ticket."""
         response = await self._request(
             WRITE,
             {
@@ -79,6 +83,7 @@ class RemoteEngine:
         return Outcome(decode_revision(response["revision"]), None if made is None else tuple(made))
 
     async def watch(self, prefix: str, after: Revision) -> _Watch:
+        """Open a long-polling watch on the keys under *prefix* through the voter."""
         # A node that no longer holds the state must fail here, so that the next one is tried.
         await self._request(WATCH, {"prefix": prefix, "after": list(after), "within": 0})
         return _Watch(self, prefix, after)
@@ -125,6 +130,7 @@ class _Watch:
         self._position = after
 
     async def next(self) -> tuple[Sequence[Change], Revision]:
+        """Long-poll the voter for the next changes under the watched prefix."""
         try:
             found, self._position = await self._engine.changes(self._prefix, self._position)
         except StateUnknownError as exc:

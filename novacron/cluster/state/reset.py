@@ -33,9 +33,7 @@ PROBE_SECONDS: Final = 5.0
 async def start_over(service: Service, *, others_stay_off: bool) -> None:
     """Replace a lost cluster state with this node's replica of the records, without VM owners.
 
-    Raises:
-      VoterRefusedError: the state is not lost, or *others_stay_off* was not given.
-      StateError: the new state cannot be written.
+    Raises VoterRefusedError if it is not lost or *others_stay_off* is false, or another StateError.
     """
     reports = await service.voter_list.collect_reports(
         [row["node_id"] for row in service.network.nodes()]

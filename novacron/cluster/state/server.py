@@ -1,7 +1,4 @@
-"""Serves the cluster state to non-voters.
-
-A watch stays open between requests, each of which continues from the previous response.
-"""
+"""Serves the cluster state to non-voters; a watch stays open between their requests."""
 
 from __future__ import annotations
 
@@ -45,12 +42,10 @@ MAX_WATCHES: Final = 4096
 
 
 class StateServer:
-    """Handles peers' read, write and watch requests.
+    """Handles peers' read, write and watch requests on *engine*, which is None on a non-voter.
 
-    Args:
-      engine: Returns this node's engine, or None if it does not store the state.
-      is_voter: Whether a node may change the records that grant access.
-      is_learner: Whether a node is a learner. Once promoted it may lead and publish the voter list.
+    Only voters may change the records that grant access. Learners may publish the voter list, since
+    they may lead once promoted.
     """
 
     def __init__(
@@ -133,8 +128,6 @@ class StateServer:
             return True
         return not key.startswith((VOTERS_ONLY_PREFIX, CLUSTER_PREFIX)) or self._is_voter(sender)
 
-    # --- Watches -----------------------------------------------------------------------------------
-
     async def _poll_changes(
         self, session: PeerSession, engine: Engine, request: Mapping[str, Any]
     ) -> dict[str, Any]:
@@ -190,6 +183,7 @@ class StateServer:
                 await watch.aclose()
 
     async def aclose(self) -> None:
+        """Close all watches that are held open for peers."""
         self._closed = True
         watches, self._watches = self._watches, {}
         for watch, _ in watches.values():

@@ -58,10 +58,9 @@ class Delta(Record):
 
 
 class Message(Record):
-    """A gossip message.
+    """A gossip message: a push of deltas, or a step of a push/pull exchange.
 
-    A push/pull exchange is: digest; the peer's versions if it differs; versions and deltas; deltas.
-    A push carries only deltas.
+    The steps are: digest; the peer's versions if it differs; versions and deltas; deltas.
     """
 
     digest: bytes | None = None
@@ -78,8 +77,6 @@ class Members:
 
 
 class _Records:
-    """The records of one owner."""
-
     __slots__ = ("collected", "rows", "size_bytes", "tombstones", "version")
 
     def __init__(self) -> None:
@@ -106,11 +103,9 @@ class _Records:
 
 
 class Replica:
-    """One node's replica of all gossiped records.
+    """One node's replica of all gossiped records; calls *changed* with an owner's changes.
 
-    Args:
-      epoch: Unique to this run of the node, whose records replace those of earlier runs.
-      changed: Called with the owner and its changes whenever the replica changes.
+    *epoch* is unique to this run of the node, whose records replace those of earlier runs.
     """
 
     def __init__(
@@ -146,8 +141,6 @@ class Replica:
         self._contacted = {id: None for id in self._contacted if id in members.ids}
         self._acked = {id: seen for id, seen in self._acked.items() if id in members.ids}
 
-    # --- This node's records -----------------------------------------------------------------------
-
     def write(self, changes: Changes) -> None:
         """Change this node's own records; raise StateFullError if they would exceed the quota."""
         size, rows = self._own.size_bytes, self._own.rows
@@ -179,8 +172,6 @@ class Replica:
         last = self._own.version.number
         rows = [Row(key, value, last + 1) for key, value in changes.items()]
         self._apply_delta(Delta(self.node, Revision(self._epoch, last + 1), last, collected, rows))
-
-    # --- Peer selection----------------------------------------------------------------------------
 
     def choose_partners(self) -> list[str]:
         """Choose the peers for a gossip round: some at random, plus the least recently contacted."""
@@ -217,8 +208,6 @@ class Replica:
         self._contacted.pop(peer, None)
         if peer in self.members.ids:
             self._contacted[peer] = None
-
-    # --- Push/pull - -------------------------------------------------------------------------------
 
     def digest_message(self) -> Message:
         return Message(self._digest.to_bytes(16))

@@ -78,6 +78,7 @@ class Exchange:
         return [id for id in self.refresh_peers() if self._network.session(id) is not None]
 
     async def run(self) -> None:
+        """Run a gossip round with a few peers every second, and push changes as they occur."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._push_loop, nursery)
             while True:

@@ -54,13 +54,13 @@ class GossipStore(StateStore):
         self.exchange = Exchange(node, network, self._apply_changes)
         self._revision = Revision(self.exchange.epoch, 0)
         self._entries: dict[str, dict[str, Entry]] = {}
-        """By owner and key."""
         self._history: deque[Sequence[Change]] = deque(maxlen=MAX_RETAINED_COMMITS)
         self._watchers = trio.lowlevel.ParkingLot()
 
     async def get(
         self, key: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Entry | None:
+        """Read one gossiped key, syncing with its owner first unless the read is eventual."""
         check_key(key)
         await self._sync_with_owners(key, reads, within)
         return self._entry(key)
@@ -68,6 +68,7 @@ class GossipStore(StateStore):
     async def list(
         self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
+        """List the gossiped entries under *prefix*, syncing with their owners unless eventual."""
         await self._sync_with_owners(prefix, reads, within)
         entries = (
             entry
@@ -85,6 +86,7 @@ class GossipStore(StateStore):
         *,
         within: float = DEFAULT_TIMEOUT_SECONDS,
     ) -> Revision | None:
+        """Change this node's own gossiped keys if the conditions hold, else return None."""
         check_commit(expected, changes)
         for item in (*expected, *changes):
             if not item.key.startswith(self.own_prefix):
@@ -108,6 +110,7 @@ class GossipStore(StateStore):
         return self._revision
 
     def watch(self, prefix: str, after: Revision) -> _Watch:
+        """Watch the gossiped keys under *prefix* for changes after revision *after*."""
         return _Watch(self, prefix, after)
 
     async def changes(self, prefix: str, after: Revision) -> tuple[Sequence[Change], Revision]:
@@ -164,6 +167,7 @@ class _Watch:
         self._prefix = prefix
 
     async def next(self) -> Sequence[Change]:
+        """Wait for the next gossiped changes under the watched prefix."""
         while True:
             found, self.position = await self._store.changes(self._prefix, self.position)
             if found:

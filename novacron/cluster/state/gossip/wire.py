@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 def encode(message: Message) -> bytes:
-    # Not encode_payload, whose value limit is below a large cluster's record count.
+    """Pack a gossip message; encode_payload's value limit is too low for a large cluster."""
     packed: bytes = msgpack.packb(message._asdict())
     return packed
 
