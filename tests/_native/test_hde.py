@@ -48,7 +48,7 @@ def test_the_machine_says_what_it_has() -> None:
     assert hde.version("lz4").startswith("1.")
     assert hde.version("raw") == ""
     assert [hde.unavailable_reason(name) for name in hde.CODECS] == ["", "", ""]
-    with pytest.raises(NativeInvalidError, match="no codec 'gzip'"):
+    with pytest.raises(NativeInvalidError, match="unknown codec 'gzip'"):
         hde.version("gzip")
 
 

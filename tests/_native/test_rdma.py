@@ -84,7 +84,7 @@ def test_memory_that_may_not_be_locked_is_denied(
     device: rdma.Device, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FAKE_VERBS", "regeperm")
-    with pytest.raises(NativeDeniedError, match="may not lock 32768 bytes"):
+    with pytest.raises(NativeDeniedError, match="cannot lock 32768 bytes"):
         device.open_channel(4, SLOT_BYTES)
 
 

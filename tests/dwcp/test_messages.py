@@ -193,11 +193,11 @@ BAD: list[tuple[str, Any, str]] = [
     ("maybe", True, "from 1 to 3"),  # an int in Python, and not on the wire
     ("maybe", 1.0, "from 1 to 3"),
     ("inner", [], "inner is invalid: the value is not a map"),
-    ("inner", {}, "inner is bad: number is missing"),
-    ("inner", {"number": 10}, "inner is bad: number must be"),
+    ("inner", {}, "inner is invalid: number is missing"),
+    ("inner", {"number": 10}, "inner is invalid: number must be"),
     ("inners", [], "inners must be a list of 1 to 3 items"),
     ("inners", [{"number": 1}] * 4, "list of 1 to 3 items"),
-    ("inners", [{"number": 1}, {"number": -1}], "inners item is bad: number"),
+    ("inners", [{"number": 1}, {"number": -1}], "inners item is invalid: number"),
     ("inners", {"number": 1}, "must be a list"),
 ]
 

@@ -79,9 +79,9 @@ def test_dctcp_is_never_chosen_for_a_path_of_a_millisecond_or_more() -> None:
 
 def test_why_says_what_was_measured_and_which_key_holds() -> None:
     found = choose_for_path(measured(0.21, loss=0.0001), False, Policy())
-    assert found.why == "round trip 0.21 ms, 0.01% lost; dwcp.acp.dctcp is off"
+    assert found.why == "RTT 0.21 ms, 0.01% loss; dwcp.acp.dctcp is off"
     refused = choose_for_path(FAR, False, Policy(permitted=frozenset({"cubic"})))
-    assert refused.why == "round trip 40 ms, 0.00% lost; this process may not use bbr"
+    assert refused.why == "RTT 40 ms, 0.00% loss; this process may not use bbr"
 
 
 @pytest.mark.parametrize(

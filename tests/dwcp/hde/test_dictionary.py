@@ -42,17 +42,17 @@ def test_one_of_an_operator_has_an_id_that_comes_from_its_content(tmp_path: Path
 
 
 DAMAGED: list[tuple[bytes, str]] = [
-    (b"", "ends after 0 bytes"),
-    (ONE[:20], "ends after 20 bytes"),
-    (ONE[:-1], "cut short: 8191 of 8192"),
-    (ONE[: HEADER.size], "cut short: 0 of 8192"),
+    (b"", "truncated after 0 bytes"),
+    (ONE[:20], "truncated after 20 bytes"),
+    (ONE[:-1], "truncated: 8191 of 8192"),
+    (ONE[: HEADER.size], "truncated: 0 of 8192"),
     (ONE + b"\0", "extra data"),
     (ONE[:-1] + bytes([ONE[-1] ^ 1]), "SHA-256"),
     (b"\x37\xa4\x30\xec" + ONE[4:], "not a NovaCron dictionary"),
     (ONE[:4] + b"\x02" + ONE[5:], "format 2"),
     (serialize_dictionary(1, b"no dictionary of zstd"), "not a zstd dictionary"),
-    (serialize_dictionary(0, CONTENT), "id cannot be 0"),
-    (serialize_dictionary(0x8000, CONTENT), "id cannot be 32768"),
+    (serialize_dictionary(0, CONTENT), "dictionary id 0"),
+    (serialize_dictionary(0x8000, CONTENT), "dictionary id 32768"),
     (HEADER.pack(b"NCZD", 1, 1, MAX_BYTES + 1, bytes(32)), "exceeds the limit"),
 ]
 

@@ -88,10 +88,10 @@ HOSTILE: list[tuple[bytes, str]] = [
     (b"\xc1", "header is truncated"),
     (b"\xc1\x01\x00", "header is truncated"),
     (HEADER.pack(MARK, 2, SHIPPED) + GOOD[4:], "format 2"),
-    (HEADER.pack(MARK, FORMAT, 0) + GOOD[4:], "no dictionary 0"),
-    (HEADER.pack(MARK, FORMAT, 40000) + GOOD[4:], "no dictionary 40000"),
+    (HEADER.pack(MARK, FORMAT, 0) + GOOD[4:], "unknown dictionary 0"),
+    (HEADER.pack(MARK, FORMAT, 40000) + GOOD[4:], "unknown dictionary 40000"),
     (GOOD[:4], "zstd frame header"),
-    (BOMB, "more than 1024 times"),
+    (BOMB, "ratio limit of 1024"),
     (declaring(MAX_BYTES + 1), "exceeds the limit"),
     (declaring((1 << 64) - 8), "exceeds the limit"),
     (coded(b"x" * 500, write_content_size=False), "content size"),
@@ -155,5 +155,5 @@ def test_without_zstandard_messages_go_as_they_are(monkeypatch: pytest.MonkeyPat
     assert [fault.code for fault in codec.faults] == ["dwcp.dictionary"]
     message = messages(1)[0]
     assert codec.decode(codec.encode(message, SHIPPED)) == message
-    with pytest.raises(CodedMessageError, match="no dictionary 1"):
+    with pytest.raises(CodedMessageError, match="unknown dictionary 1"):
         codec.decode(GOOD)

@@ -72,9 +72,9 @@ def test_a_trained_one_can_be_written_and_read(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("samples", "size", "why"),
     [
-        ([], DEFAULT_BYTES, "0 that differ"),
-        (SAMPLES[: MIN_SAMPLES - 1], 1024, f"it takes {MIN_SAMPLES} messages"),
-        ([SAMPLES[0]] * 1000, 1024, "1 that differ"),
+        ([], DEFAULT_BYTES, "found 0 distinct"),
+        (SAMPLES[: MIN_SAMPLES - 1], 1024, f"needs {MIN_SAMPLES} messages"),
+        ([SAMPLES[0]] * 1000, 1024, "found 1 distinct"),
         (SAMPLES[:200], 65536, "655360 bytes"),
     ],
     ids=range(4),

@@ -229,7 +229,7 @@ async def test_dctcp_is_refused_where_the_answering_node_does_not_allow_it(
     with both_closed(await connect(veth_pair, datacenter(), refusing, listens=False)) as made:
         assert not tcp.info(made.near.fileno()).ecn
         assert (made.asking.wanted, made.asking.got) == ("dctcp", "cubic")
-        assert "ECN" in made.asking.why
+        assert "not negotiate ECN" in made.asking.why
         assert made.answering.got == "cubic"
 
 

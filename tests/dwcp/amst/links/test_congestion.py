@@ -70,7 +70,7 @@ async def test_without_ecn_a_connection_leaves_dctcp(connection: socket.socket) 
     wanted = Choice("dctcp", "dctcp", "", "datacenter")
     choice = congestion.confirm(connection.fileno(), wanted, "peer")
     assert (choice.wanted, choice.got) == ("dctcp", "cubic")
-    assert "ECN" in choice.why
+    assert "not negotiate ECN" in choice.why
 
 
 @pytest.mark.root("chooses any congestion control")

@@ -129,10 +129,10 @@ def test_movers_that_both_have_and_always_tcp(
 @pytest.mark.parametrize(
     ("asker", "answerer", "why"),
     [
-        ({"max_streams": 8}, {}, "at most 8 streams: the asking node's limit"),
-        ({}, {"max_streams": 8}, "at most 8 streams: the answering node's limit"),
-        ({"chunk_bytes": 65536}, {}, "at most 65536 bytes a chunk: the asking node's limit"),
-        ({}, {"chunk_bytes": 65536}, "at most 65536 bytes a chunk: the answering node's limit"),
+        ({"max_streams": 8}, {}, "at most 8 streams: the initiator's limit"),
+        ({}, {"max_streams": 8}, "at most 8 streams: the acceptor's limit"),
+        ({"chunk_bytes": 65536}, {}, "at most 65536 bytes per chunk: the initiator's limit"),
+        ({}, {"chunk_bytes": 65536}, "at most 65536 bytes per chunk: the acceptor's limit"),
     ],
 )
 def test_the_smaller_limit_stands_and_whose_it_is_is_said(

@@ -130,7 +130,7 @@ def test_what_the_peer_would_refuse_is_not_written(name: str, field: str, value:
 def test_a_chunk_over_what_was_agreed_is_not_written() -> None:
     frame = Frame(**DATA)
     assert wire.write_header(frame, SEED, frame.raw_size)
-    with pytest.raises(FrameMisuseError, match="more than was agreed"):
+    with pytest.raises(FrameMisuseError, match="negotiated size"):
         wire.write_header(frame, SEED, frame.raw_size - 1)
 
 
@@ -148,7 +148,7 @@ def test_content_is_checked_without_a_copy() -> None:
 
 @pytest.mark.parametrize("size", [0, 3, 4])
 def test_a_payload_without_content_is_refused(size: int) -> None:
-    with pytest.raises(FrameError, match=f"{size} bytes cannot hold"):
+    with pytest.raises(FrameError, match=f"{size} bytes is too short"):
         wire.check_content(bytes(size))
 
 
@@ -167,7 +167,7 @@ def test_a_zero_run_ends_where_files_can() -> None:
         with pytest.raises(FrameError, match="zero run"):
             wire.read_zero_run(ZEROS, size.to_bytes(8, "big"))
     for length in (0, 7, 9):
-        with pytest.raises(FrameError, match=f"{length} bytes of payload"):
+        with pytest.raises(FrameError, match=f"payload size {length}$"):
             wire.read_zero_run(ZEROS, bytes(length))
 
 
@@ -184,7 +184,7 @@ def test_one_to_127_acknowledgements_make_a_payload() -> None:
         with pytest.raises(FrameMisuseError, match=f"count {count}"):
             wire.write_acks([ack] * count)
     for size in (0, 31, 33, 128 * 32):
-        with pytest.raises(FrameError, match=f"of {size} bytes"):
+        with pytest.raises(FrameError, match=f"payload size {size}$"):
             wire.read_acks(bytes(size))
 
 
@@ -212,7 +212,7 @@ def test_an_error_number_that_is_not_known_is_read_as_a_failed_system_call() -> 
 def test_a_connection_that_begins_with_something_else_names_no_link() -> None:
     with pytest.raises(FrameError, match="HELLO of 95 bytes"):
         wire.read_hello(bytes(95))
-    with pytest.raises(FrameError, match="begins with 47455420"):
+    with pytest.raises(FrameError, match="magic 47455420"):
         wire.read_hello(b"GET / HTTP/1.1".ljust(112))
     with pytest.raises(FrameError, match="a frame of type 3"):
         wire.read_hello(reference.header(DATA, SEED) + bytes(48))

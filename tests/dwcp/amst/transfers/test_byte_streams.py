@@ -88,7 +88,7 @@ async def test_a_service_that_nobody_offers_is_refused(
         nodes.b.transfers.streams.remove("test")
         with pytest.raises(TransferRefusedError, match="no service"):
             await nodes.a.transfers.streams.open(nodes.b.id, "test")
-        with pytest.raises(ValueError, match="no name"):
+        with pytest.raises(ValueError, match="invalid service name"):
             nodes.b.transfers.streams.register("Not A Name", echo_reversed)
 
 

@@ -90,7 +90,7 @@ def test_a_journal_cut_off_anywhere_claims_the_records_before(
     for size in range(len(data)):
         path.write_bytes(data[:size])
         if size < ends[0]:
-            with pytest.raises(JournalError, match="damaged"):
+            with pytest.raises(JournalError, match="corrupt"):
                 open_journal(path, SUBJECT)
             continue
         found = reopened(path)

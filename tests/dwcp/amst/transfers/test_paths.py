@@ -108,7 +108,7 @@ def test_into_makes_the_whole_way(ground: Ground) -> None:
         ("a" * 256, "longer than 255"),
         ("ä" * 128, "longer than 255"),
         ("a/" * 2050, "longer than 4095"),
-        (".disk.01234567.novacron-part", "unfinished"),
+        (".disk.01234567.novacron-part", "partial files"),
     ],
 )
 def test_what_is_no_path_inside_is_refused(ground: Ground, path: str, why: str) -> None:

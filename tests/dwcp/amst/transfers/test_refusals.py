@@ -323,7 +323,7 @@ async def test_what_breaks_the_protocol_is_refused(
         by_hand = ByHand(nodes)
         session = nodes.a.node.network.session(nodes.b.id)
         assert session is not None
-        with pytest.raises(RequestFailedError, match="bad Begin"):
+        with pytest.raises(RequestFailedError, match="invalid Begin"):
             await session.request("amst.begin", b"\x80", within=60)
         stranger = await by_hand.offer(path="f")
         assert stranger.trouble is not None

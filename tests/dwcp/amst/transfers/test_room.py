@@ -63,7 +63,7 @@ async def test_a_disk_that_fills_up_meanwhile_fails_clearly_and_gets_its_room_ba
             with pytest.raises(TargetWriteError) as caught:
                 await transfer.wait()
             assert "No space left" in caught.value.why
-            assert "free disk space" in caught.value.remedy
+            assert "free space" in caught.value.remedy
             assert view_of(nodes.received()).state == "failed"
             assert digest(other) == kept
             await until(lambda: all(not part.stat().st_blocks for part in small.glob(".*-part")))

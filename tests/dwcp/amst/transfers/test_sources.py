@@ -138,8 +138,8 @@ def test_special_files_in_a_directory_are_skipped_and_named(tree: Path) -> None:
     assert skipped == {
         "vm/link": "the path is a symbolic link",
         "vm/dirlink": "the path is a symbolic link",
-        "vm/fifo": "it is a pipe",
-        "vm/socket": "it is a socket",
+        "vm/fifo": "the path is a pipe",
+        "vm/socket": "the path is a socket",
     }
 
 
