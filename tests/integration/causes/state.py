@@ -251,7 +251,7 @@ CAUSES = (
         1,
         "cannot use the boot state {data}/boot/checkpoint.json",
         "Is a directory",
-        "move {data}/boot/checkpoint.json away",
+        "move {data}/boot/checkpoint.json elsewhere",
         "system.data_dir",
     ),
     Cause(
@@ -260,7 +260,7 @@ CAUSES = (
         1,
         "cannot use the boot state {data}/boot/checkpoint.json",
         "File exists",
-        "move {data}/quarantine away",
+        "move {data}/quarantine elsewhere",
         "system.data_dir",
     ),
     Cause(
