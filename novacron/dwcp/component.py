@@ -113,8 +113,6 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             )
         return self._pba
 
-    # Paths and modes -----------------------------------------------------------------------------
-
     def path(self, peer: str) -> PathMeasure | None:
         """Return the measurements of the path to *peer*; None if unmeasured or before READY."""
         measure = self._sampler.measure(peer) if self._sampler is not None else None
@@ -128,8 +126,6 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             return self._settings.mode
         path = environment.path_mode(peer)
         return path.name if path is not None and path.name else environment.mode.name
-
-    # The component contract ----------------------------------------------------------------------
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         """Start the engine, bind the data listener and resume interrupted transfers.
@@ -163,6 +159,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         await self._open_service(self._fallback, nursery)
 
     async def shutdown(self) -> None:
+        """Stop the protocol v3 transport service, closing its transfers and links."""
         full, self._full = self._full, None
         if full is not None:
             await full.aclose()
@@ -173,6 +170,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             await fallback.aclose()
 
     async def reload(self, settings: DwcpSettings) -> None:
+        """Apply a changed sending rate limit to the running transport services."""
         self._settings = settings
         for service in (self._full, self._fallback):
             if service is not None:
@@ -186,12 +184,14 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         return FileChange(need_restart=[key] if changed else [])
 
     async def health_check(self, depth: HealthDepth) -> Health:
+        """Report unhealthy unless the data listener is running."""
         serving = self._full or self._fallback
         if serving is None or not serving.listening:
             return Health(HealthState.UNHEALTHY, "the data listener is not running")
         return Health(HealthState.HEALTHY, "", {"links": len(serving.links)})
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the network mode and the transport's status, or why it is down."""
         serving = self._full or self._fallback
         if serving is None:
             return {"why": self._why}

@@ -1,8 +1,8 @@
 """Transfers a running guest's memory over a byte stream, delta-encoding resent pages.
 
 QEMU gets one end of a socket pair and speaks its normal migration protocol there. Pages are encoded
-in ``native/src/pages/nc_pages_coder.c``, encrypted in ``nc_amst_encryption.c``, and written directly into
-the destination guest's memory.
+in ``native/src/pages/nc_pages_coder.c``, encrypted in ``nc_amst_encryption.c``, and written
+directly into the destination guest's memory.
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ async def send_memory(
       budget: The maximum bytes of pages cached for delta encoding.
       limit: The rate limit in bytes per second; 0 for none.
       indexes: :func:`index_image` files of images at the destination; their pages are not sent.
-      ask: Waits until the destination has read more image pages than given; returns the count.
+      wait_for_reads: Waits until the destination has read more image pages than given; returns the count.
     """
     async with contextlib.AsyncExitStack() as stack:
         opened = [
@@ -181,6 +181,7 @@ async def _open_relay(
     *,
     outward: bool,
 ) -> AsyncIterator[MemoryTransfer]:
+    """Relay a migration stream between a new QEMU socket pair and *wire*, both ways."""
     ours, qemu_socket = socket.socketpair()
     # Lets QEMU keep writing while earlier data is encoded.
     _set_send_buffer(qemu_socket, BUFFER_BYTES)

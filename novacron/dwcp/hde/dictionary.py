@@ -19,8 +19,7 @@ MAGIC: Final = b"NCZD"
 FORMAT: Final = 1
 HEADER: Final = struct.Struct(">4sBxHI32s")
 """Magic, format, padding, id, dictionary size and SHA-256."""
-ZSTD_MAGIC: Final = b"\x37\xa4\x30\xec"
-"""RFC 8878, section 5."""
+ZSTD_MAGIC: Final = b"\x37\xa4\x30\xec"  # RFC 8878, section 5
 MAX_BYTES: Final = 256 * 1024
 """Bounds what is read; dictionaries beyond a few tens of KiB gain nothing."""
 SHIPPED: Final = Path(__file__).parent / "dictionaries"
@@ -31,10 +30,8 @@ KEY: Final = "dwcp.hde.dictionary"
 
 class Dictionary(Record):
     id: int
-    digest: bytes
-    """SHA-256."""
-    content: bytes
-    """The raw zstd dictionary."""
+    digest: bytes  # SHA-256
+    content: bytes  # the raw zstd dictionary
     path: str
 
     @property
@@ -43,6 +40,7 @@ class Dictionary(Record):
 
 
 def retrained_id(content: bytes) -> int:
+    """Derive the id of an operator-trained dictionary from its content."""
     return FIRST_RETRAINED_ID | int.from_bytes(hashlib.sha256(content).digest()[:2], "big")
 
 

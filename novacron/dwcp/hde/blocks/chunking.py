@@ -22,8 +22,7 @@ Chunker: TypeAlias = Callable[[memoryview, bool], list[int]]
 
 BATCH_BLOCKS: Final = 512
 """Blocks per thread call (about 32 MiB), so that cancellation is quick."""
-_WINDOW_BYTES: Final = 4 << 20
-"""The read buffer size per file."""
+_WINDOW_BYTES: Final = 4 << 20  # the read buffer size per file
 _ZEROS: Final = bytes(1 << 20)
 
 
@@ -32,8 +31,7 @@ class Checksums:
 
     def __init__(self, size: int, chunk_bytes: int) -> None:
         chunks = -(-size // chunk_bytes)
-        self.leaves = array("I", bytes(4)) * chunks
-        """Valid for the chunks in :attr:`bits`."""
+        self.leaves = array("I", bytes(4)) * chunks  # valid for the chunks in `bits`
         self.bits = bytearray(runs.bitmap_bytes(chunks))
         self._size = size
         self._chunk_bytes = chunk_bytes

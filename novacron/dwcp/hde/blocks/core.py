@@ -10,8 +10,7 @@ from typing import Final, TypeAlias
 from novacron.dwcp import runs
 from novacron.record import Record
 
-DIGEST_BYTES: Final = 32
-"""SHA-256."""
+DIGEST_BYTES: Final = 32  # SHA-256
 MAX_BLOCKS: Final = 4096
 """Per page: on average 256 MiB of content in a 150 KiB message."""
 MAX_PLACES_BYTES: Final = MAX_BLOCKS * 13
@@ -20,10 +19,8 @@ MAX_RANGES: Final = 1 << 18
 """Matched ranges of partly matched chunks tracked per file (4 MiB); later ones are sent whole."""
 
 
-Block: TypeAlias = tuple[int, int, bytes]
-"""Offset, size, digest."""
-Range: TypeAlias = tuple[int, int]
-"""Offset, size."""
+Block: TypeAlias = tuple[int, int, bytes]  # offset, size, digest
+Range: TypeAlias = tuple[int, int]  # offset, size
 
 
 class Scheme(Record):
@@ -160,8 +157,7 @@ class MatchSummary:
         self._coverage = Coverage(size, chunk_bytes)
         self._whole = array("I", bytes(4)) * -(-size // chunk_bytes)
         self._offsets, self._sizes = array("Q"), array("Q")
-        self.hits = 0
-        """The number of matched blocks."""
+        self.hits = 0  # matched blocks
 
     def add(self, blocks: Sequence[Block], held: bytes) -> None:
         """Record a page of blocks with the receiver's bitmap of matches."""

@@ -83,8 +83,6 @@ class BlockLibrary:
         """Whether this node deduplicates."""
         return self.cut is not None and self.settings.dedup != "never"
 
-    # For transfers ---------------------------------------------------------------------------
-
     @contextmanager
     def tenant_index(self, tenant: str, *, create: bool = False) -> Iterator[BlockIndex | None]:
         """Yield a tenant's index, or None if it is unusable or missing without *create*. Blocks.
@@ -143,8 +141,6 @@ class BlockLibrary:
                 self._waiting += 1
             except trio.WouldBlock:
                 self._skipped += 1
-
-    # Indexing --------------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Index the queued files, until cancelled."""
@@ -214,9 +210,7 @@ class BlockLibrary:
                 while batch := take(blocks, BATCH_BLOCKS):
                     index.add(number, batch)
                     yield len(batch)
-                if (
-                    Stamp.from_stat(os.fstat(file.descriptor)) != stamp
-                ):  # modified while being indexed
+                if Stamp.from_stat(os.fstat(file.descriptor)) != stamp:  # modified meanwhile
                     index.remove_files([number])
                 elif size == stamp.size:
                     index.mark_complete(number)
@@ -245,8 +239,6 @@ class BlockLibrary:
             if path not in known and (tenant := read_tenant(path)) is not None:
                 self._indexes[tenant] = open_index(self._directory, tenant, sweep=self._sweep)
         return sum(index.size_bytes() for index in self._indexes.values())
-
-    # For commands ----------------------------------------------------------------------------
 
     @contextmanager
     def _all_indexes(self) -> Iterator[dict[str, BlockIndex]]:
@@ -277,6 +269,7 @@ class BlockLibrary:
         self._enforce_size_limit()
 
     def statistics(self) -> dict[str, Any]:
+        """Return the deduplication policy, the size of the indexes and indexing counts."""
         return {
             "dedup": self.settings.dedup if self.cut is not None else "never",
             "why": self.why,
