@@ -5,11 +5,11 @@ The C engine (protocol v3) and the Python fallback (v1) implement it, and pass t
 
 Example, sending a file over a link on which the other end called ``receive_object(7, 0, …)``::
 
-    moving = link.send_object(7, 0, Source(fd=fd, size=size), chunk_bytes=1 << 20)
+    sent = link.send_object(7, 0, Source(fd=fd, size=size), chunk_bytes=1 << 20)
     try:
-        await moving.wait()
+        await sent.wait()
     finally:
-        await moving.aclose()   # from here on nothing reads fd any more
+        await sent.aclose()   # from here on nothing reads fd any more
 """
 
 from __future__ import annotations
@@ -43,8 +43,7 @@ class Coding(Record):
     policy: str = "adaptive"
     """``adaptive``: the fastest codec per chunk. ``fixed``: *codec* at *level* if it shrinks the
     chunk. ``off``: no compression and no zero detection, except for holes."""
-    codec: str = "zstd"
-    """``raw``, ``lz4`` or ``zstd``."""
+    codec: str = "zstd"  # raw, lz4 or zstd
     level: int = 3
     """For zstd -7 to 19; for lz4 the acceleration, where 1 compresses best."""
     level_min: int = -5
@@ -63,8 +62,7 @@ class Base(Record):
     *held* may instead list the ranges that the receiver has; it has zeros elsewhere.
     """
 
-    id: int
-    """1 to 2^32 - 1."""
+    id: int  # 1 to 2^32 - 1
     fd: int | None = None
     memory: Any = None
     held: Sequence[tuple[int, int]] = ()
@@ -131,8 +129,7 @@ class StreamStatistics(Record):
     """Lifetime statistics of one connection; times in microseconds, rates in bytes per second."""
 
     id: int
-    state: str
-    """``greeting``, ``open`` or ``retiring``."""
+    state: str  # greeting, open or retiring
     mover: str
     """The transport; named ``mover`` as in the API."""
     sent_bytes: int
@@ -212,43 +209,35 @@ class Transmission(Protocol):
           SourceReadError, TargetWriteError: local I/O failed.
           LinkLostError: the link ended.
         """
-        ...
 
     def progress(self) -> Progress: ...
 
     def coding(self) -> CodingReport:
         """Return the object's compression statistics so far; not for byte streams."""
-        ...
 
     def pause(self, paused: bool) -> None:
         """Pause or resume sending; chunks in flight still arrive."""
-        ...
 
     def limit(self, bytes_per_second: int) -> None:
         """Set this transmission's rate limit; 0 for none."""
-        ...
 
     def prioritise(self, priority: int) -> None:
         """Change the :class:`Traffic` class; objects in one class are served round-robin."""
-        ...
 
     def bitmap(self) -> bytes:
         """Return the bitmap of an object's completed chunks, in the format of :attr:`Have.bits`.
 
         For an incomplete incoming object, this and :meth:`leaves` still work after closing.
         """
-        ...
 
     def leaves(self, first: int, count: int) -> array[int]:
         """Return the CRC-32s of *count* chunks of an object, starting at *first*."""
-        ...
 
     async def aclose(self) -> None:
         """Abort the transmission if unfinished and release its descriptor or memory.
 
         Idempotent, and completes even when cancelled.
         """
-        ...
 
 
 class Link(Protocol):
@@ -261,25 +250,22 @@ class Link(Protocol):
     @property
     def peer(self) -> str:
         """The peer's node id."""
-        ...
 
     @property
     def link_id(self) -> bytes:
         """The link's 16-byte id, the same at both ends."""
-        ...
 
     @property
     def protocol(self) -> int:
         """The protocol version: 3, or 1 for the fallback."""
-        ...
 
     @property
     def transport(self) -> str:
         """The link's transport: ``tcp``, ``rdma`` or ``tls``."""
-        ...
 
     @property
-    def encrypted(self) -> bool: ...
+    def encrypted(self) -> bool:
+        """Whether the link encrypts its payload."""
 
     @property
     def max_chunk_bytes(self) -> int: ...
@@ -287,7 +273,6 @@ class Link(Protocol):
     @property
     def codecs(self) -> Sequence[str]:
         """The codecs that both ends have: ``raw``, and any of ``lz4``, ``zstd`` and ``delta``."""
-        ...
 
     def send_object(
         self,
@@ -301,7 +286,6 @@ class Link(Protocol):
         have: Have | None = None,
     ) -> Transmission:
         """Start sending an object; raise LinkLostError if the link has ended."""
-        ...
 
     def receive_object(
         self,
@@ -311,7 +295,8 @@ class Link(Protocol):
         *,
         chunk_bytes: int,
         have: Have | None = None,
-    ) -> Transmission: ...
+    ) -> Transmission:
+        """Start receiving an object from the peer into *target*."""
 
     def send_pipe(
         self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
@@ -320,28 +305,24 @@ class Link(Protocol):
 
         The descriptor is duplicated and made non-blocking; the caller may close its own.
         """
-        ...
 
     def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> Transmission:
         """Receive a byte stream into *fd*, shutting a socket down for writing at EOF.
 
         *window_bytes* must equal the sender's.
         """
-        ...
 
     def limit(self, bytes_per_second: int) -> None:
         """Set the rate limit for everything that this end sends; 0 for none."""
-        ...
 
-    def statistics(self) -> LinkStatistics: ...
+    def statistics(self) -> LinkStatistics:
+        """Return the link's traffic counters and the statistics of its streams."""
 
     async def wait_ended(self) -> DwcpError:
         """Wait until the link ends, and return the reason."""
-        ...
 
     async def aclose(self) -> None:
         """Close the link; active transmissions fail with LinkLostError. Idempotent."""
-        ...
 
 
 MAX_CHUNKS: Final = 1 << 26

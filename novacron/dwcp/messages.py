@@ -104,10 +104,9 @@ def validate_fields(kind: type[Message], value: Any) -> str:
     return ""
 
 
-# --- Checks ----------------------------------------------------------------------------------
-
-
 def integer(minimum: int, maximum: int) -> Check:
+    """Return a field validator that accepts integers within a range."""
+
     def check(value: Any) -> str:
         if type(value) is int and minimum <= value <= maximum:
             return ""
@@ -117,10 +116,12 @@ def integer(minimum: int, maximum: int) -> Check:
 
 
 def boolean(value: Any) -> str:
+    """Validate a boolean field; return the error text, or "" if valid."""
     return "" if type(value) is bool else "must be true or false"
 
 
 def binary(minimum: int, maximum: int | None = None) -> Check:
+    """Return a field validator that accepts byte strings within a length range."""
     maximum = minimum if maximum is None else maximum
 
     def check(value: Any) -> str:
@@ -132,6 +133,8 @@ def binary(minimum: int, maximum: int | None = None) -> Check:
 
 
 def text(max_bytes: int) -> Check:
+    """Return a field validator that accepts strings of at most *max_bytes*."""
+
     def check(value: Any) -> str:
         if type(value) is str and len(value.encode("utf-8", "replace")) <= max_bytes:
             return ""
@@ -141,6 +144,8 @@ def text(max_bytes: int) -> Check:
 
 
 def one_of(*values: str) -> Check:
+    """Return a field validator that accepts only the given strings."""
+
     def check(value: Any) -> str:
         return "" if type(value) is str and value in values else f"must be {' or '.join(values)}"
 
@@ -148,6 +153,8 @@ def one_of(*values: str) -> Check:
 
 
 def optional(inner: Check) -> Check:
+    """Return a field validator that accepts None or whatever *inner* accepts."""
+
     def check(value: Any) -> str:
         return "" if value is None else inner(value)
 
@@ -155,6 +162,8 @@ def optional(inner: Check) -> Check:
 
 
 def list_of(inner: Check, max_items: int, min_items: int = 0) -> Check:
+    """Return a validator for a list field's length and items."""
+
     def check(value: Any) -> str:
         if type(value) is not list or not min_items <= len(value) <= max_items:
             return f"must be a list of {min_items} to {max_items} items"
@@ -164,6 +173,8 @@ def list_of(inner: Check, max_items: int, min_items: int = 0) -> Check:
 
 
 def nested(kind: type[Message]) -> Check:
+    """Return a validator for a field that holds a nested message."""
+
     def check(value: Any) -> str:
         fault = validate_fields(kind, value)
         return f"is invalid: {fault}" if fault else ""

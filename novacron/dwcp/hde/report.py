@@ -57,8 +57,7 @@ class StageSeconds(Record):
 class Decision(Record):
     """A change of codec during a transfer."""
 
-    at: float
-    """Seconds since the epoch."""
+    at: float  # seconds since the epoch
     before: str
     after: str
     why: str

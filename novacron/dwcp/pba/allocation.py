@@ -60,6 +60,7 @@ def allocate(claims: Sequence[Claim], low: float, median: float) -> list[float]:
         free -= more
 
     def rates_at_level(level: float) -> list[float]:
+        """Return each claim's rate if every unit of weight gets *level* bytes per second."""
         pairs = zip(claims, least, strict=True)
         return [min(claim.ceiling, max(rate, level * claim.weight)) for claim, rate in pairs]
 

@@ -41,7 +41,8 @@ class Flow(ABC):
     def sent_bytes(self) -> int: ...
 
     @abstractmethod
-    def claim(self) -> Claim: ...
+    def claim(self) -> Claim:
+        """Return the flow's demand for bandwidth: weight, bytes left, deadline and floor."""
 
     @abstractmethod
     def set_cap(self, rate: int) -> None:
@@ -52,6 +53,7 @@ class Flow(ABC):
         self.rate_bps = self._meter.rate(now)
 
     def view(self) -> JsonObject:
+        """Return the flow's rate, cap, floor and deadline for the API."""
         names = ("kind", "name", "rate_bps", "held_bps", "floor_bps", "deadline_at")
         return {name: getattr(self, name) for name in names}
 

@@ -161,8 +161,6 @@ class LinkForecasts:
         self._observed_until = {peer: points[-1].at for peer, points in past.items()}
         return predictor
 
-    # The history ---------------------------------------------------------------------------------
-
     async def load(self) -> None:
         for peer, points in (await self.flush_and_read(RECENT_SAMPLES)).items():
             self.recent.setdefault(peer, deque(points, maxlen=RECENT_SAMPLES))

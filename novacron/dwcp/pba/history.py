@@ -16,8 +16,7 @@ MAX_ROWS: Final = 200_000
 class Point(Record):
     """One second in which a link was saturated; rates are in bytes per second."""
 
-    at: int
-    """Seconds since the epoch."""
+    at: int  # seconds since the epoch
     rate_bps: float
     low_bps: float | None
     """The band predicted one second earlier."""
