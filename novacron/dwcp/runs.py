@@ -13,15 +13,13 @@ from array import array
 from collections.abc import Iterable, Iterator
 from typing import Final, TypeAlias
 
-Run: TypeAlias = tuple[int, int]
-"""First chunk, number of chunks."""
+Run: TypeAlias = tuple[int, int]  # first chunk, number of chunks
 Bits: TypeAlias = bytes | bytearray
 
 # Match whole runs of equal bytes, since chunks come in long runs.
 _STRETCH: Final = re.compile(rb"\xff+|\x00+|[^\x00\xff]", re.DOTALL)
 _LEAF_BYTES: Final = 4
-_MAX_NUMBER_BYTES: Final = 10
-"""The longest LEB128 number below 2^64."""
+_MAX_NUMBER_BYTES: Final = 10  # the longest LEB128 number below 2^64
 
 assert array("I").itemsize == _LEAF_BYTES
 
@@ -107,9 +105,6 @@ def bitmap_from_runs(runs: Iterable[Run], chunks: int) -> bytearray:
 def sum_over(bits: Bits, values: array[int]) -> int:
     """Return the sum of the per-chunk *values* over the chunks set in *bits*."""
     return sum(sum(values[first : first + count]) for first, count in iter_runs(bits, len(values)))
-
-
-# --- Packed -----------------------------------------------------------------------------------
 
 
 def pack_runs(runs: Iterable[Run]) -> bytes:

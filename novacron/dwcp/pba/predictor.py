@@ -131,6 +131,7 @@ class Predictor:
         return low, median, high
 
     def quality(self) -> Quality:
+        """Return the accuracy of the recent one-second predictions."""
         if not self._scores:
             return Quality(None, None, None, 0)
         *simple, learned, coverage = numpy.mean(self._scores, axis=0).tolist()

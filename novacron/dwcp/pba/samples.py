@@ -20,8 +20,7 @@ MAX_IDLE_FRACTION: Final = 0.2
 class Sample(Record):
     rate: float
     """Acknowledged wire bytes per second."""
-    loaded: bool
-    """The link was saturated."""
+    loaded: bool  # the link was saturated
     in_flight: int = 0
     """Unacknowledged bytes at the end of the sample."""
 
@@ -38,6 +37,7 @@ class LinkSampler:
         self._polls = self._backlogged = self._acked = self._busy_us = 0
 
     def poll(self, statistics: LinkStatistics) -> None:
+        """Add the link's acknowledged bytes and backlog since the last poll to the sample."""
         # Per stream, since each has its own counters and streams come and go.
         before = {one.id: (one.acked_bytes, one.busy_us) for one in self._last.streams}
         for stream in statistics.streams:

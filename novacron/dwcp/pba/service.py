@@ -28,8 +28,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("novacron.dwcp")
 
-POLLS_PER_SECOND: Final = 8
-"""For links that are sending."""
+POLLS_PER_SECOND: Final = 8  # for links that are sending
 SAVE_INTERVAL_SECONDS: Final = 10
 FRESH_SECONDS: Final = 3600
 """How long a link's samples stay valid."""
@@ -63,8 +62,6 @@ class Pba:
         self._migrations: dict[str, MigrationFlow] = {}
         self._running = trio.Lock()
 
-    # For the models ------------------------------------------------------------------------------
-
     async def set_model(self, model: Model | None) -> None:
         """Switch the prediction model; None uses only the simple experts."""
         await self._forecasts.set_model(model)
@@ -81,8 +78,6 @@ class Pba:
     async def wait_until_needed(self) -> None:
         """Wait until a link first needs a bandwidth prediction."""
         await self._forecasts.needed.wait()
-
-    # For migrations ------------------------------------------------------------------------------
 
     @contextlib.contextmanager
     def register_migration(self, id: str, flow: MigrationFlow) -> Iterator[None]:
@@ -123,8 +118,6 @@ class Pba:
         """Return the bytes in flight to *peer*, which new data must wait behind."""
         return self._samples.get(peer, _IDLE_SAMPLE).in_flight
 
-    # For operators -------------------------------------------------------------------------------
-
     async def view(self, history: int) -> list[JsonObject]:
         """Return the status of each open or measured link, with its last *history* samples."""
         await self._forecasts.refresh()
@@ -153,8 +146,6 @@ class Pba:
                 }
             )
         return found
-
-    # Each second ---------------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Sample, forecast and allocate until cancelled; transfers do not depend on it."""
