@@ -85,8 +85,7 @@ class Source(Record):
     stable: bool = False
     """The memory does not change, so it may be sent without a copy. If it does change, the checksum
     fails and the stream ends; the target is not corrupted."""
-    coding: Coding | None = None
-    """None disables compression."""
+    coding: Coding | None = None  # None disables compression
     base: Base | None = None
 
 
@@ -148,14 +147,12 @@ class StreamStatistics(Record):
     total_retrans: int = 0
     segments_out: int = 0
     """Data segments, including retransmissions."""
-    needless_retrans: int = 0
-    """Spurious retransmissions."""
+    needless_retrans: int = 0  # spurious retransmissions
     delivered: int = 0
     delivered_ce: int = 0
     ecn: bool = False
     app_limited: bool = False
-    acked_bytes: int = 0
-    """Bytes acknowledged by TCP."""
+    acked_bytes: int = 0  # acknowledged by TCP
     delivery_rate: int = 0
     pacing_rate: int = 0
     busy_us: int = 0
