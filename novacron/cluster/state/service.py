@@ -160,9 +160,8 @@ class Service:
         self._nursery: trio.Nursery | None = None
         network.watch_expulsions(self._on_expelled)
 
-    # --- Engines ----------------------------------------------------------------------------------
-
     def engines(self) -> Sequence[Engine]:
+        """Return the endpoints through which this node can reach the state, its own first."""
         if self.external:
             return self.external
         found: list[Engine] = [] if (own := self._own_engine()) is None else [own]
@@ -182,6 +181,7 @@ class Service:
         return self.embedded if keepers is None or self._uses_state_file() else None
 
     def _own_engine(self) -> Engine | None:
+        """Return the local state file or etcd, if this node may serve the state from it."""
         if self.active_file is not None:
             return self.active_file
         keepers = self.voter_list.current
@@ -223,8 +223,6 @@ class Service:
         # Every voter holds the CA key, but only one node created the CA.
         return (certificates.is_first_node and certificates.joined is None) or self.settings.founder
 
-    # --- Lifecycle --------------------------------------------------------------------------------
-
     async def open(self) -> None:
         """Locate the cluster state and open its local files. Raises DatabaseError or VoterError."""
         if self.settings.endpoints:
@@ -253,6 +251,7 @@ class Service:
                     await self.voter.remove_member()
 
     async def run(self) -> None:
+        """Run gossip, record replication and the local etcd until cancelled."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._gossip.exchange.run)
@@ -360,6 +359,7 @@ class Service:
         self.reconciler.expelled.add(node_id)
 
     async def close(self) -> None:
+        """Stop the local etcd, and close its connections and the state file."""
         self.network.unwatch_expulsions(self._on_expelled)
         await self.voter.stop()
         await self._close_connections()
@@ -487,10 +487,9 @@ class Service:
             logger.info("this node is no longer an etcd member; removing its data")
             await self.voter.remove_member()
 
-    # --- Membership --------------------------------------------------------------------------------
-
     @property
     def member(self) -> Member | None:
+        """The client for the local etcd; None while the state is in this node's file."""
         return None if self.active_file is not None else self.voter.member
 
     @property
@@ -498,6 +497,7 @@ class Service:
         return self.voter.running
 
     def status_report(self) -> About:
+        """Return this node's report on its etcd member and its ability to vote."""
         seating = None if self.voter.has_lost_data else self.voter.member_config
         state = "down"
         if self.voter.running:
@@ -592,6 +592,7 @@ class Service:
         self._nursery.start_soon(self.voter.run)
 
     def statistics(self) -> dict[str, Any]:
+        """Return the state's engine, its voters and whether this node is one of them."""
         keepers = self.voter_list.current
         return {
             "engine": keepers.engine if keepers is not None else "embedded",

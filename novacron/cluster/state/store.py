@@ -48,21 +48,17 @@ class Entry(Record):
     key: str
     value: bytes
     revision: Revision
-    """The revision of its last change."""
 
 
 class Change(Record):
-    """A watch event: a key was written or deleted."""
+    """A watch event: a key was written, or deleted if the value is None."""
 
     key: str
     value: bytes | None
-    """None if the key was deleted."""
     revision: Revision
 
 
 class Put(Record):
-    """A write of one key."""
-
     key: str
     value: bytes
 
@@ -94,7 +90,6 @@ class Watch(Protocol):
     @property
     def position(self) -> Revision:
         """The revision up to which changes were returned, from which a new watch can resume."""
-        ...
 
     async def next(self) -> Sequence[Change]:
         """Wait for changes; those of one commit arrive together. Safe to cancel and call again.
@@ -103,7 +98,6 @@ class Watch(Protocol):
           StateCompactedError: the next revision has been compacted.
           StateUnavailableError: no endpoint was available for a while; call again to resume.
         """
-        ...
 
     async def __aenter__(self) -> Self: ...
 
@@ -124,20 +118,22 @@ class StateStore(Protocol):
 
     async def get(
         self, key: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
-    ) -> Entry | None: ...
+    ) -> Entry | None:
+        """Read one key from the cluster state; return None if it does not exist."""
 
     async def list(
         self, prefix: str, reads: Reads = "linearizable", *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Listing:
         """Return a consistent snapshot of all entries whose keys start with *prefix*."""
-        ...
 
     async def put(
         self, key: str, value: bytes, *, within: float = DEFAULT_TIMEOUT_SECONDS
     ) -> Revision:
+        """Write one key to the cluster state unconditionally and return the revision."""
         return _require_revision(await self.commit((), (Put(key, value),), within=within))
 
     async def delete(self, key: str, *, within: float = DEFAULT_TIMEOUT_SECONDS) -> Revision:
+        """Delete one key from the cluster state unconditionally and return the revision."""
         return _require_revision(await self.commit((), (Delete(key),), within=within))
 
     async def commit(
@@ -155,11 +151,9 @@ class StateStore(Protocol):
           StateInvalidError: the commit is too large, repeats a key, or has an invalid key.
           StateFullError: the state is out of space.
         """
-        ...
 
     def watch(self, prefix: str, after: Revision) -> Watch:
         """Watch the keys that start with *prefix* for changes after revision *after*."""
-        ...
 
 
 def _require_revision(revision: Revision | None) -> Revision:

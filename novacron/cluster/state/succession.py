@@ -20,6 +20,7 @@ logger = logging.getLogger("novacron.state")
 
 
 def supersedes(offered: Keepers, known: Keepers | None) -> bool:
+    """Return whether the *offered* voter list should replace the *known* one."""
     if known is None:
         return True
     if same_store(offered, known):

@@ -1,7 +1,7 @@
 """Each node's view of the voter list, and the status reports that nodes exchange.
 
 The list spreads from peer to peer. A voter receives the CA key and may write tokens, so an ordinary
-node's key must not suffice to change it: see :meth:`VoterList._is_authorized`.
+node's key must not suffice to change it: see :meth:`VoterList._may_peer_change_voters`.
 """
 
 from __future__ import annotations
@@ -32,10 +32,8 @@ MAX_CONFIRM_NODES: Final = 16
 class VoterList:
     """Stores the voter list and exchanges it with peers.
 
-    Args:
-      clusters: This cluster's CA hashes, the original first.
-      about: Returns this node's status report.
-      replacing: Awaited before a peer's list replaces the current one.
+    *clusters* are this cluster's CA hashes, the original first. *replacing* is awaited before a
+    peer's list replaces the current one.
     """
 
     def __init__(
@@ -120,8 +118,6 @@ class VoterList:
             await self._network.wait_sessions_changed()
         self._changed.set()
 
-    # --- Reports -----------------------------------------------------------------------------------
-
     async def fetch_report(self, node_id: str) -> About | None:
         """Fetch a connected node's status report; return None on failure or for an old release."""
         session = self._network.session(node_id)
@@ -186,8 +182,6 @@ class VoterList:
             return True
         return same_store(theirs, known) and len(known.nodes) > 1
 
-    # --- Lists of peers ----------------------------------------------------------------------------
-
     async def _record_report(self, session: PeerSession, about: About) -> None:
         self.reports[session.node_id] = about, trio.current_time()
         self._report_sessions[session.node_id] = session
@@ -241,8 +235,6 @@ class VoterList:
     def _peer_ids(self) -> set[str]:
         connected = {session.node_id for session in self._network.sessions()}
         return connected.union(row["node_id"] for row in self._network.nodes()[1:])
-
-    # --- Changes -----------------------------------------------------------------------------------
 
     async def announce(
         self, revision: Revision, nodes: tuple[str, ...], copies: tuple[str, ...]

@@ -38,8 +38,11 @@ class VoterNode(Protocol):
     reconciler: MembershipReconciler
 
     @property
-    def active_file(self) -> object | None: ...
-    def status_report(self) -> About: ...
+    def active_file(self) -> object | None:
+        """The local state file, if the cluster state is in it."""
+
+    def status_report(self) -> About:
+        """Return this node's report on its etcd member."""
 
 
 class PeerUrlUpdater:
@@ -55,6 +58,7 @@ class PeerUrlUpdater:
         self._had_leader = True
 
     async def run(self) -> None:
+        """Check periodically whether a voter's address has changed."""
         async with trio.open_nursery() as nursery:
             while True:
                 try:

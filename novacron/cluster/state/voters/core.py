@@ -69,10 +69,8 @@ def next_step(
 ) -> Step:
     """Plan the next etcd membership change, for the leader *own*.
 
-    Args:
-      nodes: All nodes including the leader, in order of preference as voters.
-      max_voters: 1, 3 or 5.
-      even_seconds: How long the number of voters has been even.
+    *nodes* includes the leader and is in order of preference as voters. *max_voters* is 1, 3 or 5.
+    *even_seconds* is how long the number of voters has been even.
     """
     if not members:
         return _plan_first_member(own, nodes, max_voters)
