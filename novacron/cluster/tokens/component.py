@@ -69,20 +69,23 @@ class _CachedToken(Record):
 class TokenCache(Protocol):
     """The part of the cache that is used here."""
 
-    async def get(self, key: str) -> bytes | None: ...
-    async def delete(self, key: str) -> bool: ...
-    async def get_or_load(self, key: str, loader: Loader, *, ttl: float | None = None) -> bytes: ...
-    def watch(self, listener: Listener) -> None: ...
+    async def get(self, key: str) -> bytes | None:
+        """Return the cached value for *key*, or None."""
+
+    async def delete(self, key: str) -> bool:
+        """Remove *key* from the cache on all nodes."""
+
+    async def get_or_load(self, key: str, loader: Loader, *, ttl: float | None = None) -> bytes:
+        """Return the cached value for *key*, calling *loader* on a miss."""
+
+    def watch(self, listener: Listener) -> None:
+        """Call *listener* when a cached key changes on any node."""
 
 
 class ClusterTokens:
     """Authenticates and manages the API tokens in the shared database.
 
-    Args:
-      database, cache: Either may be down. *cache* is None if there is none.
-      ttl_seconds: How long a token is cached locally.
-      now: Unix time, for token expiry.
-      clock: Monotonic time, for caching.
+    The database or cache may be down. *now* is Unix time, for expiry; *clock* is for caching.
     """
 
     def __init__(
@@ -104,8 +107,6 @@ class ClusterTokens:
         self._lookups = LookupLimit("the database", clock)
         if cache is not None:
             cache.watch(self._on_cache_change)
-
-    # --- Authentication -------------------------------------------------------------------------
 
     async def authenticate(self, secret: str, source: str) -> Principal | None:
         """Return the principal for *secret*, or None if it is unknown, expired or revoked.
@@ -200,8 +201,6 @@ class ClusterTokens:
         known = _CachedToken(row.token, row.fingerprint, read_at)
         _put_bounded(self._known, id, known, MAX_CACHED_TOKENS)
         return known
-
-    # --- Changes --------------------------------------------------------------------------------
 
     async def create(
         self,

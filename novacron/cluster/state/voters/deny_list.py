@@ -43,11 +43,9 @@ class DenyList:
         self._mutex = threading.Lock()
 
     def update(self, allowed: Collection[str], known: Mapping[str, str]) -> None:
-        """Rewrite etcd's CRL file if it has changed. Blocks. Raises OSError.
+        """Rewrite etcd's CRL to deny nodes not *allowed*; *known* maps serials to node ids.
 
-        Args:
-          allowed: Node ids of the etcd members.
-          known: Node ids by certificate serial, from the cluster's records and current sessions.
+        Blocks. Raises OSError.
         """
         with self._mutex:
             owners = self._remember_serials(known) | self._read_ledger()

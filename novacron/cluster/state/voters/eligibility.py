@@ -32,12 +32,7 @@ def _free_port(host: str) -> int:
 
 
 class EligibilityProbe:
-    """Checks whether this node can run an etcd member.
-
-    Args:
-      address: This node's peer address, ``host[:port]``.
-      port: etcd's peer port; 0 picks a free one.
-    """
+    """Checks whether this node, at *address*, can run etcd on peer *port* (0 picks a free one)."""
 
     def __init__(self, security: Security, address: str, port: int) -> None:
         self._security = security

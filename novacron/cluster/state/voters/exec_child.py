@@ -1,9 +1,7 @@
 """Runs a program that is killed when its parent dies: ``exec_child.py PARENT_PID PROGRAM ARG...``
 
-``setpriv --pdeathsig`` does the same, but also calls capset, which a hardened systemd unit forbids.
-And
-``preexec_fn`` is unsafe in a process with threads. This runs as a script, and imports nothing of
-NovaCron.
+``setpriv --pdeathsig`` also calls capset, which a hardened systemd unit forbids, and ``preexec_fn``
+is unsafe with threads. This runs as a script and imports nothing of NovaCron.
 """
 
 from __future__ import annotations

@@ -254,8 +254,6 @@ class Voter:
                 # etcd appends, so it continues at the start of the file.
                 os.truncate(self._log, 0)
 
-    # --- In a worker thread ------------------------------------------------------------------------
-
     @property
     def _started_marker(self) -> Path:
         return self.directory / "begun"

@@ -54,35 +54,27 @@ class LocalEtcd(Protocol):
     @property
     def member(self) -> Member | None:
         """The local etcd client; None while the state is in the node's file."""
-        ...
 
     @property
     def is_etcd_running(self) -> bool:
         """Whether the local etcd process is running."""
-        ...
 
     @property
     def hosts_cluster_file(self) -> bool:
         """Whether this node's file holds the cluster's state rather than a standalone one."""
-        ...
 
-    def status_report(self) -> About: ...
+    def status_report(self) -> About:
+        """Return this node's report on its etcd member and its ability to vote."""
 
     async def admit_learner(self, node_id: str) -> None:
         """Let a new learner connect to this node's etcd peer port."""
-        ...
 
     async def migrate_to_etcd(self) -> None:
         """Start the first etcd member on this node and migrate the state file into it."""
-        ...
 
 
 class MembershipReconciler:
-    """Adds, promotes and removes etcd members while this node is the leader.
-
-    Args:
-      is_removal_confirmed: Whether a voter has confirmed a node's removal.
-    """
+    """Adds, promotes and removes etcd members while this node is the leader."""
 
     def __init__(
         self,
@@ -112,6 +104,7 @@ class MembershipReconciler:
         """A description of the last step, for operators."""
 
     async def run(self) -> None:
+        """Reconcile etcd's membership in a loop, one change at a time."""
         while True:
             try:
                 done = await self._reconcile_once()
@@ -170,8 +163,6 @@ class MembershipReconciler:
             return step.why
         name = self._network.members.name_of(step.node)
         return f"{_STEP_DESCRIPTIONS[step.kind].format(name)}: {step.why}"
-
-    # --- Observation - -----------------------------------------------------------------------------
 
     async def _collect_reports(self, rows: list[EtcdSeat]) -> dict[str, About]:
         """Fetch status reports from the members and some candidate nodes."""
@@ -276,8 +267,6 @@ class MembershipReconciler:
         else:
             revision = await self._store.put(VOTER_LIST_KEY, value)
         await self._voter_list.announce(revision, nodes, copies)
-
-    # --- Actions ---- ------------------------------------------------------------------------------
 
     async def _execute_step(
         self, step: Step, member: Member | None, rows: list[EtcdSeat], reports: dict[str, About]

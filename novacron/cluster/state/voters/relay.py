@@ -1,11 +1,8 @@
 """Relays the local etcd's traffic to members whose new addresses it does not know yet.
 
 etcd changes a member's address through Raft, so it needs a quorum to learn where the quorum is.
-``--force-new-cluster`` would break that circle, but it discards the entries that a member does not
-yet know
-to be committed, and the last acknowledged writes may be among them. Instead, etcd gets this relay
-as its
-HTTPS proxy, and Raft stays in charge.
+``--force-new-cluster`` would discard the entries that a member does not yet know to be committed,
+perhaps acknowledged writes. Instead, etcd gets this relay as its HTTPS proxy.
 
 etcd expects a certificate for the old address. The relay issues one from a throw-away CA that only
 the local etcd trusts, and presents the node's own certificate to the member.
