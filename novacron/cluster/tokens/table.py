@@ -30,8 +30,6 @@ _COLUMNS = "id, name, role, hash, resources, created, created_by, expires, revok
 
 
 class TokenRow(Record):
-    """One row of the table."""
-
     token: Token
     created_by: str
     fingerprint: bytes
@@ -45,6 +43,7 @@ class TokenTable:
         self._database = database
 
     async def read(self, id: str) -> TokenRow | None:
+        """Return the API token row with *id*, or None."""
         sql = f"SELECT {_COLUMNS} FROM api_token WHERE id = :id"
         with _map_outage_errors("check the cluster token"):
             row = await self._database.store.fetch_one(

@@ -35,6 +35,7 @@ class AddressedToken(Record):
 
 
 def encode(join_token: str, node_name: str, api_addresses: list[str], seeds: list[str]) -> str:
+    """Build the ``cluster add`` token from a join token, a node name and cluster addresses."""
     fields = " ".join((node_name, ",".join(api_addresses), ",".join(seeds))).encode()
     details = base64.urlsafe_b64encode(fields + _checksum(join_token, fields)).decode().rstrip("=")
     return f"{join_token}_{len(details):03x}{details}"

@@ -35,12 +35,7 @@ class NewJoinToken(Record):
 
 
 class Admission:
-    """Admits nodes to the cluster and revokes their certificates.
-
-    Args:
-      issuers: The peers that last reported holding the CA key.
-      records: None on a node that has never had a peer.
-    """
+    """Admits nodes and revokes their certificates; *issuers* are peers with the CA key."""
 
     def __init__(
         self,

@@ -56,8 +56,7 @@ def request_join(
 ) -> tuple[dict[str, Any], x509.Certificate]:
     """Send a join token and CSR (PEM); return the response and the CA certificate. Blocks.
 
-    Args:
-      confirm: Called with the verified chain before anything is sent. May raise to abort.
+    *confirm* is called with the verified chain before anything is sent, and may raise to abort.
 
     Raises:
       AuthorityUnreachableError: no response; a retry may succeed.

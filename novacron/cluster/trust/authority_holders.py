@@ -20,6 +20,7 @@ MAX_QUERIED_NODES: Final = 12
 
 
 def display_name(network: Network, node_id: str) -> str:
+    """Return a node's name, or its short id if it has none."""
     names = (row["name"] for row in network.nodes() if row["node_id"] == node_id)
     return next(names, "") or node_id[:8]
 
@@ -47,10 +48,7 @@ async def connect_to_nodes(
 async def query_holders(
     sessions: Iterable[PeerSession], seconds: float = QUERY_TIMEOUT_SECONDS
 ) -> dict[str, Holder | None]:
-    """Ask peers which CA keys they hold; return the responses by node id.
-
-    An older release yields None. A peer that does not respond is omitted.
-    """
+    """Ask peers which CA keys they hold; an older release yields None, a silent peer nothing."""
     answers: dict[str, Holder | None] = {}
 
     async def query_peer(session: PeerSession) -> None:

@@ -40,9 +40,7 @@ UNREACHABLE_GRACE_SECONDS: Final = 10.0
 class KeyExchange:
     """Sends the CA key to voters, and fetches or deletes this node's copy.
 
-    Args:
-      issuers: The peers that last reported holding the key.
-      renew: Renews this node's certificate.
+    *issuers* are the peers that last reported holding it; *renew* renews this node's certificate.
     """
 
     def __init__(
@@ -75,8 +73,6 @@ class KeyExchange:
                 "be revoked; see the runbook authority-key"
             )
         return self._failure
-
-    # --- For other nodes ---------------------------------------------------------------------------
 
     async def handle_holder_query(self, session: PeerSession) -> bytes:
         """Handle ``trust.holder``: report which CA keys this node holds and would release."""
@@ -125,12 +121,12 @@ class KeyExchange:
         keys = map(authority.load_key, self._certificates.held_ca_keys())
         return [inspection.private_bytes(key, Encoding.DER) for key in keys]
 
-    # --- For this node -----------------------------------------------------------------------------
-
     def wake(self) -> None:
+        """Wake the loop that fetches or deletes this node's CA key."""
         self._woken.set()
 
     async def run(self) -> None:
+        """Fetch or delete this node's copy of the CA key whenever its role changes."""
         seen: object = None
         due, delay = 0.0, POLL_SECONDS
         while self._certificates.joined is not None or self._certificates.is_first_node:

@@ -115,10 +115,7 @@ def _to_shared_record(kind: type[S], local: Record, old: S | None) -> S:
 
 
 class RecordExchange:
-    """Syncs the CA's local records with the cluster state.
-
-    *issuers* are the peers that last reported holding the CA key.
-    """
+    """Syncs the CA's local records with the cluster state; *issuers* are peers with the CA key."""
 
     def __init__(
         self, security: Security, network: Network, service: Service, issuers: set[str]
@@ -135,6 +132,7 @@ class RecordExchange:
         """Why the last sync failed, unless the cause was a missing quorum."""
 
     async def run(self) -> None:
+        """Sync the CA's records with the cluster state whenever either changes."""
         seen: object = None
         collections = self._service.collections
         collections.subscribe_reload(self._wake)
@@ -203,8 +201,6 @@ class RecordExchange:
             return await self._try_sync(self.publish)
         return False
 
-    # --- From the cluster state into the files-----------------------------------------------------
-
     async def merge(self) -> AuthorityRecords | None:
         """Merge the replicated CA records into the local files; return None if not sharing."""
         if not self._is_sharing():
@@ -225,8 +221,7 @@ class RecordExchange:
             )
         )
         if not is_voter:
-            # A non-voter's replica comes from a peer, so it must not admit a host or revoke
-            # anything.
+            # A non-voter's replica comes from a peer, so it must not admit or revoke anything.
             listed = self._certificates.revocations.current.entries
             certificates = {
                 serial: entry._replace(node_revoked=False)
@@ -284,8 +279,6 @@ class RecordExchange:
         assert record is not None
         await trio.to_thread.run_sync(tokens.merge_blocking, [_to_local_record(JoinToken, record)])
 
-    # --- From the files into the cluster state-----------------------------------------------------
-
     async def publish(self, *, tokens: bool = True) -> None:
         """Sync the CA records in both directions; raise StateError without a quorum."""
         local = await self.merge()
@@ -333,8 +326,7 @@ class RecordExchange:
         files, changed = self._security.join_tokens, {}
         for id, token in tokens.items():
             if not token.published:
-                # Confirm a quorum. Without one the token stays local, and usable on this node
-                # alone.
+                # Confirm a quorum. Without one the token stays usable on this node alone.
                 await collections.read(JOIN_TOKENS, id, within=QUORUM_SECONDS)
                 await trio.to_thread.run_sync(files.begin_publishing_blocking, id)
             # The token may have been used on this node in the meantime.
@@ -370,8 +362,6 @@ class RecordExchange:
         ]
         for collection, key in keys:
             await collections.commit([], [collection.delete(key)])
-
-    # --- A first node that does not vote -----------------------------------------------------------
 
     async def _forward_to_voter(
         self, collections: Collections, entries: Mapping[str, Issued]
