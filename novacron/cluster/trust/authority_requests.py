@@ -41,8 +41,7 @@ MAX_PEERS_PER_ATTEMPT: Final = 8
 CLOCK_POLL_SECONDS: Final = 60.0
 """The wall clock may be stepped at any time."""
 JITTER_FRACTION: Final = 0.1
-"""Share of the renewal window to delay by, so that nodes set up together renew at different times.
-"""
+"""Share of the renewal window to delay by, so that nodes renew at different times."""
 RETRY: Final = RetryPolicy(delay=30.0, factor=2.0, max_delay=3600.0, jitter=0.25, reset_after=0.0)
 """Slow, since the renewal window is thirty days and a reconnecting peer is tried at once."""
 REPORT_RETRY: Final = RetryPolicy(
@@ -78,8 +77,6 @@ class AuthorityRequests:
         self.failure = ""
         """Why the last renewal failed, until one succeeds."""
         self.attempts = 0
-
-    # --- For this node --------------------------------------------------------------------------
 
     def wake(self) -> None:
         """Retry pending work now, after a peer connected or the trust bundle changed."""
@@ -185,8 +182,7 @@ class AuthorityRequests:
     async def run_rotation_reports(self, unsettled: Callable[[], bool]) -> None:
         """Report each new trust bundle and certificate during a rotation, until cancelled.
 
-        Args:
-          unsettled: Whether any session still depends on the old CA.
+        *unsettled* returns whether any session still depends on the old CA.
         """
         backoff, reported = Backoff(REPORT_RETRY, random), (0, "")
         while True:
@@ -236,8 +232,6 @@ class AuthorityRequests:
             except NovaCronError as exc:
                 logger.debug("cannot report the CA rotation status yet: %s", exc)
         return False
-
-    # --- For others -----------------------------------------------------------------------------
 
     async def handle_request(self, method: str, source: PeerSession, body: bytes) -> bytes:
         """Handle ``trust.sign`` or ``trust.report``, or forward it to a CA key holder."""

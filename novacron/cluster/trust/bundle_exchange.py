@@ -40,11 +40,7 @@ _BUNDLES_OFFERED = Counter(
 
 
 class BundleExchange:
-    """Keeps the bundle of trusted CAs up to date.
-
-    Args:
-      changed: Called when the bundle, or the issuer of this node's certificate, changes.
-    """
+    """Keeps the trusted CA bundle current; calls *changed* when it or this node's issuer changes."""
 
     def __init__(self, security: Security, network: Network, changed: Callable[[], None]) -> None:
         self._security = security
@@ -57,6 +53,7 @@ class BundleExchange:
 
     @property
     def number(self) -> int:
+        """The sequence number of the trusted CA bundle in use."""
         return self._security.certificates.material.roots_number
 
     def open(self) -> None:
@@ -68,8 +65,7 @@ class BundleExchange:
     async def fetch_bundle(self, session: PeerSession, number: int, *, other_holders: bool) -> None:
         """Fetch and install a peer's trust bundle if its *number* is newer than ours.
 
-        Args:
-          other_holders: Whether other nodes hold the CA key and so may have created the bundle.
+        *other_holders* is whether other nodes hold the CA key and so may have created the bundle.
 
         Raises:
           TrustBundleError: the bundle failed verification.
@@ -145,8 +141,6 @@ class BundleExchange:
             logger.debug("the current CRL was signed by a retired CA")
         target = f"authorities:{bundle.number}"
         await audit_trust_change(self._security, "authority.trust", target, expelled, **about)
-
-    # --- Sessions -------------------------------------------------------------------------------
 
     @property
     def _issuing_ca_hash(self) -> str:

@@ -97,6 +97,7 @@ class Trust(ObservableComponent):
         """Why the CA bundle on disk is unusable."""
 
     async def initialize(self, nursery: trio.Nursery) -> None:
+        """Start certificate renewal and CRL distribution, and register the peer handlers."""
         self._issuers.clear()
         self._keys = self._records = None
         self._renewing = False
@@ -150,6 +151,7 @@ class Trust(ObservableComponent):
         return keys, records
 
     async def shutdown(self) -> None:
+        """Remove the peer request handlers and cancel the background tasks."""
         for method in self._handlers():
             self._network.remove_handler(method)
         nursery, self._nursery = self._nursery, None
@@ -189,7 +191,7 @@ class Trust(ObservableComponent):
         return await trio.to_thread.run_sync(create_admission)
 
     async def revoke(self, target: str, reason: str = "unspecified") -> list[str]:
-        """Revoke a node's certificates; see :meth:`Admission.revoke`."""
+        """Revoke a node's certificates; see :meth:`NodeAdmission.revoke`."""
         return await (await self.admission()).revoke(target, reason)
 
     async def fetch_join_token(self, secret: str, source: str) -> None:
@@ -253,6 +255,7 @@ class Trust(ObservableComponent):
             await self._security.renew_certificate()
 
     async def health_check(self, depth: HealthDepth) -> Health:
+        """Report degraded if the CRL, CA bundle, CA key sharing or renewal has a problem."""
         if self._nursery is None:
             return Health(HealthState.UNKNOWN, "not started")
         failure = self._failure or self._bundle_failure or self._network.rejection_reason
@@ -264,6 +267,7 @@ class Trust(ObservableComponent):
         return (renewal.health() if renewal is not None else None) or HEALTHY
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the trusted CAs, the CRL's size and the certificate renewal status."""
         if self._nursery is None:
             return {}
         certificates = self._security.certificates
@@ -280,8 +284,6 @@ class Trust(ObservableComponent):
             "renewal_attempts": renewal.attempts if renewal is not None else 0,
             "renewal_failure": (renewal.failure if renewal is not None else "") or None,
         }
-
-    # --- Trust state exchange -------------- -----------------------------------------------------
 
     def _own_trust_state(self) -> State:
         certificates = self._security.certificates
@@ -388,8 +390,6 @@ class Trust(ObservableComponent):
         self._start_renewing()
         self._wake()
         self._announce_to_all()
-
-    # --- Revocation ------------------------------------------------------------------------------
 
     async def _fetch_crl(self, session: PeerSession, number: int) -> None:
         revocations = self._security.certificates.revocations
@@ -512,8 +512,6 @@ class Trust(ObservableComponent):
         self._announce_to_all(exclude=source)
         target = f"revocation-list:{current.number}"
         await audit_trust_change(self._security, "certificate.revocations", target, expelled)
-
-    # --- The CA certificate ------------ -----------------------------------------------------------
 
     async def _fetch_ca_certificate(self, session: PeerSession) -> None:
         joined = self._security.certificates.joined

@@ -18,8 +18,7 @@ def init_first_node(directory: DataDirectory, settings: Settings, name: str) -> 
 
     Blocks. Uses the same order as a first boot, which can therefore resume an interrupted run.
 
-    Args:
-      name: The cluster's display name; if empty, the node id.
+    *name* is the cluster's display name; if empty, the node id.
 
     Raises:
       NodeInitializedError: this node trusts another CA, or its CA has a different name.

@@ -22,11 +22,8 @@ def choose_settings(
 ) -> dict[str, Any]:
     """Return the cluster settings for a node reachable at *host* with peer port *port*.
 
-    Args:
-      configured: Only the operator's configuration, which takes precedence.
-
-    Raises:
-      HostSettingsError: that configuration would break the cluster.
+    The operator's *configured* values win; if they would break the cluster, raise
+    HostSettingsError.
     """
     own = configured.settings.network.advertise_address
     if own and host_of(own) == host:

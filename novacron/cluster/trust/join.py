@@ -41,8 +41,6 @@ MAX_CLOCK_SKEW_SECONDS: Final = 60.0
 
 
 class Outcome(Record):
-    """The result of a successful join."""
-
     node_id: str
     authority: str
     """Hash of the CA's public key."""

@@ -62,6 +62,7 @@ class Sign(Record):
     passed_on: bool
 
     def signed_text(self) -> bytes:
+        """Return the bytes that the renewal request's signature covers."""
         return _SIGN_CONTEXT + self.request
 
 
@@ -80,6 +81,7 @@ class Report(Record):
     passed_on: bool
 
     def signed_text(self) -> bytes:
+        """Return the bytes that the rotation report's signature covers."""
         return _REPORT_CONTEXT + self.number.to_bytes(8, "big")
 
 
@@ -104,6 +106,7 @@ class IssuedRecord(Record):
     """The CA key's signature."""
 
     def signed_text(self) -> bytes:
+        """Return the bytes that the ledger entry's signature covers."""
         return b"novacron: this certificate was issued\0" + self.entry
 
 
