@@ -187,8 +187,6 @@ class Admission:
         self.check_cordon(name)
         self._inventory.check_name(name)
 
-    # --- The checks ------------------------------------------------------------------------------
-
     def _checks(self) -> Sequence[tuple[Part, Callable[[_AdmissionRequest], Awaitable[None]]]]:
         # Capacity comes last: it changes fastest, and the other checks may block.
         return (
@@ -322,8 +320,6 @@ class Admission:
             self.check_free_capacity(case.vm, holders.values())
         elif case.changes(lambda vm: (vm.cpus, vm.memory_bytes)):
             self.check_size(case.vm)
-
-    # --- Cordon and capacity ---------------------------------------------------------------------
 
     @property
     def _active_cordon(self) -> _Cordon | None:

@@ -89,8 +89,6 @@ class Agent:
         for id in task.holds:
             await self._fence.confirm_owner(id)
 
-    # --- Full disks ------------------------------------------------------------------------------
-
     async def _resume_out_of_space_vms(self) -> None:
         """Resume VMs that were paused by a full pool once it has free space."""
         while True:
@@ -127,8 +125,6 @@ class Agent:
             with contextlib.suppress(VmError):
                 await guest.resume()
                 log.info("VM resumed: the storage pool has free space again", extra={"vm": vm.name})
-
-    # --- Consoles --------------------------------------------------------------------------------
 
     async def _trim_logs(self) -> None:
         """Periodically trim console and QEMU logs, which a guest can grow without limit."""

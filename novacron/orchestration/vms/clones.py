@@ -36,7 +36,7 @@ class CreateClone(TaskArguments):
     KIND = "vm.clone"
     original: str
     machine: Vm
-    """The clone as submitted. Only its id and name are used: earlier tasks may change the original.
+    """The clone as submitted. Only its id and name are used: the original may since have changed.
     """
     start: bool
     snapshot: bool

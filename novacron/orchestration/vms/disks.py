@@ -105,8 +105,6 @@ class Disks:
         tasks.register_undo(UndoAddDisk, self._undo_add)
         tasks.register_undo(UndoUnplug, self._undo_unplug)
 
-    # --- Adding ----------------------------------------------------------------------------------
-
     async def add(self, request: AddDisk, caller: str) -> Task:
         """Queue a task that adds an empty disk, hot-plugged if the VM runs. Raises VmError."""
         vm = self._inventory.find_vm(request.vm)
@@ -217,8 +215,6 @@ class Disks:
         await driver_for(self._pools, disk.pool).delete(disk.file)
         return None
 
-    # --- Resizing --------------------------------------------------------------------------------
-
     async def resize(self, request: ResizeDisk, caller: str) -> Task:
         """Queue a task that enlarges a disk, but not its file system. Raises VmInvalidError."""
         vm, disk = self._find_disk(request)
@@ -258,8 +254,6 @@ class Disks:
             if guest is None:
                 await driver.resize(disk.file, size)
             await self._commit(context, vm, larger, change, size_bytes=size)
-
-    # --- Removing --------------------------------------------------------------------------------
 
     async def remove(self, request: RemoveDisk, caller: str) -> Task:
         """Queue a task that trashes a disk or ejects an ISO. Raises VmConflictError."""
@@ -307,8 +301,6 @@ class Disks:
             return
         if (guest := await self._overlays.reconciled_guest(vm.id)) is not None:
             await hot_plug.plug(self._hypervisor, guest, vm, disk)
-
-    # --- Shared steps ----------------------------------------------------------------------------
 
     def _find_disk(self, request: ResizeDisk | RemoveDisk) -> tuple[Vm, Disk]:
         vm = self._inventory.find_vm(request.vm)
