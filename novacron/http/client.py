@@ -119,7 +119,7 @@ class Connection:
             self._stream = await httpcore.TrioBackend().connect_tcp(name, port)
 
     async def _start_tls(self, host: str, tls: ssl.SSLContext | None = None) -> None:
-        context: ssl.SSLContext = tls or await trio.to_thread.run_sync(ssl.create_default_context)
+        context = await trio.to_thread.run_sync(ssl.create_default_context) if tls is None else tls
         with self._network_call():
             self._stream = await self._stream.start_tls(context, urls.server_name(host))
 
