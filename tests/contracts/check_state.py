@@ -164,7 +164,7 @@ async def what_no_engine_takes_is_refused(store: StateStore, at: str) -> None:
             await store.put(key, b"")
     with pytest.raises(StateInvalidError, match="bytes"):
         await store.put(f"{at}a", bytes(MAX_VALUE_BYTES + 1))
-    with pytest.raises(StateInvalidError, match="twice"):
+    with pytest.raises(StateInvalidError, match="duplicate key"):
         await store.commit([], [Put(f"{at}a", b""), Delete(f"{at}a")])
     with pytest.raises(StateInvalidError, match="the limit"):
         await store.commit([], [Put(f"{at}{n}", b"") for n in range(MAX_CHANGES + 1)])

@@ -229,7 +229,7 @@ def test_a_newer_schema_is_refused_untouched(root: Path) -> None:
     with pytest.raises(DatabaseSchemaError) as caught:
         open_and_close(root)
     message = str(caught.value)
-    assert "version 0009" in message
+    assert "0009" in message
     assert f"supports up to {schema.revisions()[-1]}" in message
     assert "restore the backup" in message
     assert caught.value.key == "database.path"

@@ -132,7 +132,7 @@ async def test_a_request_in_flight_is_answered_before_the_session_ends(
                 await asked.wait()
                 asking.start_soon(first.network.drain)
                 await until(lambda: session.goodbye)
-                with pytest.raises(ConnectionLostError, match="Goodbye"):
+                with pytest.raises(ConnectionLostError, match="closed it normally"):
                     await session.request("reverse", b"late", within=1)
                 answer.set()
             assert replies == [b"cba"]

@@ -116,7 +116,7 @@ async def test_what_was_in_a_file_is_in_etcd_after_the_move(tmp_path: Path) -> N
         with pytest.raises(StateUnavailableError, match="no cluster state"):
             await EtcdEngine(member).get("k000", eventual=False)
         state.frozen = True
-        with pytest.raises(StateUnavailableError, match="moving"):
+        with pytest.raises(StateUnavailableError, match="being migrated"):
             await state.apply(Ticket("another", "1", ZERO_REVISION), [])
         await copy_to_etcd(state, member)
         await state.mark_migrated()

@@ -213,7 +213,7 @@ def test_a_node_that_asks_all_the_time_is_slowed_down(holder: Holder) -> None:
     serial = holder.join(OTHER_ID).serial
     for _ in range(MAX_PER_NODE_PER_DAY - 1):
         serial = holder.issuer.renew(OTHER_ID, serial, request_for(OTHER_ID)).serial
-    with pytest.raises(TokenLimitError, match="12 in the last 24 hours"):
+    with pytest.raises(TokenLimitError, match="12 certificates in the last 24 hours"):
         holder.issuer.renew(OTHER_ID, serial, request_for(OTHER_ID))
     holder.join(THIRD_ID)
     holder.clock.time += SECONDS_A_DAY

@@ -170,7 +170,7 @@ def test_the_forgery_is_read_where_nothing_is_wrong(fresh: Callable[[], Path]) -
         (b"\x91" * 5000, "decoded"),
         (msgpack.packb([0, [[1, "t"]]]) + b"\0", "decoded"),
         ([0, [[1, "t"]] * (MAX_ITEMS + 1)], "decoded"),
-        ([0, [[1, "t"], [2, "u"]]], "2 of 1 rows"),
+        ([0, [[1, "t"], [2, "u"]]], "2 of the 1 rows"),
     ],
 )
 def test_a_frame_that_cannot_be_is_refused(

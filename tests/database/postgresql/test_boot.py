@@ -223,7 +223,7 @@ async def test_another_programs_database_is_refused(
     ("sql", "kind", "text"),
     [
         ("UPDATE alembic_version SET version_num = '9999'", DatabaseSchemaError, "is newer"),
-        ("UPDATE cluster_identity SET created = 1", DatabaseCorruptError, "seal"),
+        ("UPDATE cluster_identity SET created = 1", DatabaseCorruptError, "checksum"),
         ("DROP TABLE node_heartbeat", DatabaseCorruptError, "table is missing"),
     ],
 )

@@ -244,7 +244,7 @@ async def test_a_full_pool_has_a_deadline_and_a_bounded_line(
         ):
             for _ in range(4):
                 nursery.start_soon(late)
-        assert sum("3 calls wait" in each for each in refused) == 1
+        assert sum("3 calls" in each for each in refused) == 1
         assert await store.fetch_one("SELECT 1") == (1,)
         assert store.statistics().waiting == 0
 

@@ -69,7 +69,7 @@ def test_every_code_has_a_class_a_message_and_a_key(
 def test_a_write_through_a_read_is_our_defect_and_not_the_disks(tmp_path: Path) -> None:
     mapped = map_error(failure("SQLITE_READONLY"), tmp_path / "state.db", read_only=True)
     assert type(mapped) is DatabaseInvalidError
-    assert "defect" in str(mapped)
+    assert "bug" in str(mapped)
 
 
 def test_an_input_output_error_on_a_full_disk_is_a_full_disk(small_disk: Path) -> None:

@@ -183,7 +183,7 @@ def test_damage_in_the_log_names_what_was_lost_and_keeps_it(with_log: Path) -> N
     damaged[32 + 24 + 50] ^= 1
     log.write_bytes(damaged)
     (notice,) = open_and_close(with_log)
-    assert "the last 5 changes are lost" in notice
+    assert "the last 5 commits are lost" in notice
     (box,) = kept(with_log)
     assert str(box) in notice
     assert (box / "novacron.db-wal").read_bytes() == bytes(damaged)
@@ -216,8 +216,8 @@ def test_a_backup_that_is_damaged_itself_is_passed_over(backed_up: Path) -> None
 @pytest.mark.parametrize(
     ("statement", "says"),
     [
-        ("UPDATE node_identity SET node_id = '33333333-1111-4111-8111-111111111111'", "seal"),
-        ("UPDATE node_identity SET created = created + 1", "seal"),
+        ("UPDATE node_identity SET node_id = '33333333-1111-4111-8111-111111111111'", "checksum"),
+        ("UPDATE node_identity SET created = created + 1", "checksum"),
         ("UPDATE alembic_version SET version_num = '0009'", "two copies"),
         ("UPDATE alembic_version SET version_num = 'x'", "unreadable"),
         ("DELETE FROM alembic_version", "unreadable"),

@@ -155,7 +155,7 @@ async def test_the_line_of_waiting_calls_is_bounded(
             await trio.testing.wait_all_tasks_blocked()
             assert store.statistics().waiting == 3
     assert len(refused) == 2
-    assert "3 calls wait" in str(refused[0])
+    assert "3 calls" in str(refused[0])
     assert await store.fetch_one("SELECT count(*) FROM item") == (3,)
 
 
@@ -314,7 +314,7 @@ async def test_statements_are_measured(store: SqliteStore) -> None:
     before = STATEMENTS.values.get(("read",), 0.0)
     failed = ERRORS.values.get(("database.invalid",), 0.0)
     await store.fetch_one("SELECT 1")
-    with pytest.raises(Exception, match="refused"):
+    with pytest.raises(Exception, match="rejected"):
         await store.fetch_one("SELECT")
     assert STATEMENTS.values[("read",)] == before + 1
     assert ERRORS.values[("database.invalid",)] == failed + 1

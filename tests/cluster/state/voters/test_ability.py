@@ -35,7 +35,7 @@ def test_a_node_with_an_address_and_a_certificate_for_it_can_vote() -> None:
         ),
         ("node-a.example:7401", "set network.advertise_address"),
         ("127.0.0.2", "the node certificate does not include the advertised address 127.0.0.2"),
-        ("192.0.2.7:7401", "etcd cannot listen on 192.0.2.7"),
+        ("192.0.2.7:7401", "cannot listen on the advertised address 192.0.2.7"),
     ],
 )
 def test_what_is_in_the_way_is_said(address: str, says: str) -> None:
