@@ -216,8 +216,11 @@ def test_a_backup_that_is_damaged_itself_is_passed_over(backed_up: Path) -> None
 @pytest.mark.parametrize(
     ("statement", "says"),
     [
-        ("UPDATE node_identity SET node_id = '33333333-1111-4111-8111-111111111111'", "checksum"),
-        ("UPDATE node_identity SET created = created + 1", "checksum"),
+        (
+            "UPDATE node_identity SET node_id = '33333333-1111-4111-8111-111111111111'",
+            "owner record",
+        ),
+        ("UPDATE node_identity SET created = created + 1", "owner record"),
         ("UPDATE alembic_version SET version_num = '0009'", "two copies"),
         ("UPDATE alembic_version SET version_num = 'x'", "unreadable"),
         ("DELETE FROM alembic_version", "unreadable"),

@@ -141,7 +141,7 @@ async def lose(nodes: list[StateNode], token: Revision) -> None:
     """Two are lost, and the last goes on where a person says so."""
     first, second, third = nodes
     await until(lambda: (k := third.service.voter_list.current) and len(k.nodes) == 3)
-    with pytest.raises(VoterRefusedError, match="runs"):
+    with pytest.raises(VoterRefusedError, match="still running"):
         await recover(third.service, others_stay_off=True)
     await first.stop()
     await second.stop()
