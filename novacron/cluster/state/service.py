@@ -101,12 +101,9 @@ class Service:
         self.voter = Voter(directory, node_id, security, self._write_deny_list)
         self._serials: dict[str, str] = {}
         self._admitted = ("", 0.0)
-        """The node being added as a learner, and when its admission expires."""
         self.embedded: EmbeddedState | None = None
-        """Set while the state is in this node's file."""
         self.file_epoch = 0
         self.external: list[EtcdEngine] = []
-        """The endpoints of an external etcd, if one is configured."""
         self._remote: dict[str, RemoteEngine] = {}
         self._local = EtcdEngine(self.voter.member)
         consensus = self._consensus = StateClient(
@@ -149,14 +146,11 @@ class Service:
         self._has_leader = False
         self._revision = 0
         self._verified = False
-        """Whether this node's etcd may be used; see :meth:`_start_voter`."""
         self._reconcile_scope = trio.CancelScope()
         self._reconcile_lock = trio.Lock()
         self._bootstrap_failure = ""
-        """Why etcd did not respond when the state was to migrate into it."""
         self._crl_failure = ""
         self._idle_since: float | None = None
-        """When this node's etcd became leaderless and unlisted."""
         self._nursery: trio.Nursery | None = None
         network.watch_expulsions(self._on_expelled)
 
@@ -210,7 +204,6 @@ class Service:
         return self.active_file is not None and self.voter_list.current is not None
 
     def _uses_state_file(self) -> bool:
-        """Return whether the cluster state belongs in this node's file."""
         keepers = self.voter_list.current
         if keepers is not None:
             return keepers.engine == "embedded" and keepers.nodes == (self.node_id,)
@@ -285,11 +278,8 @@ class Service:
             nursery.start_soon(PeerUrlUpdater(self, self._security).run)
 
     async def _start_voter(self, nursery: trio.Nursery) -> None:
-        """Start the local etcd, discarding its data if a learner has a newer revision.
-
-        A sole voter forms a quorum by itself, even with data from a backup, so it first asks the
-        learners for a newer list or newer changes.
-        """
+        """Start the local etcd, discarding its data if a learner has a newer revision."""
+        # A sole voter forms a quorum by itself, even with data from a backup, so ask the learners.
         keepers, copied = self.voter_list.current, 0
         if keepers is not None and keepers.nodes == (self.node_id,) and keepers.copies:
             reports = await self.voter_list.collect_reports(keepers.copies)
@@ -404,7 +394,6 @@ class Service:
         self.voter.deny_list.update(allowed, self._serials)
 
     async def _update_deny_list(self) -> None:
-        """Refresh etcd's certificate deny list, even without a quorum."""
         issued = self.collections.view(CERTIFICATES).values()
         self._serials = {one.serial: one.node_id for one in issued}
         self._serials |= {one.serial: one.node_id for one in self.network.sessions()}
@@ -439,7 +428,6 @@ class Service:
         return f"etcd is not running on this node: {self._etcd_failure() or 'still starting'}"
 
     def _etcd_failure(self) -> str:
-        """Return why the local etcd cannot start or keeps exiting, or an empty string."""
         if self.active_file is not None:
             return self.voter.failure or self._bootstrap_failure
         keepers = self.voter_list.current
@@ -519,7 +507,6 @@ class Service:
         )
 
     def display_name(self, node_id: str) -> str:
-        """Return a node's name, or its short id if it has none."""
         names = {row["node_id"]: row["name"] for row in self.network.nodes()}
         return names.get(node_id) or node_id[:8]
 
