@@ -507,6 +507,7 @@ class Service:
         )
 
     def display_name(self, node_id: str) -> str:
+        """Return a node's name, or its short id if it has none."""
         names = {row["node_id"]: row["name"] for row in self.network.nodes()}
         return names.get(node_id) or node_id[:8]
 
