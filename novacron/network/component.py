@@ -102,8 +102,6 @@ class Network(ObservableComponent, Component):
         self._dialling = trio.CancelScope()
         self._stopping = False
 
-    # For the components above ----------------------------------------------------------------
-
     @property
     def address(self) -> str | None:
         """``host:port`` of the listener while it is bound."""
@@ -119,6 +117,7 @@ class Network(ObservableComponent, Component):
         return self._registry.find(node_id)
 
     def sessions(self) -> list[PeerSession]:
+        """Return the current session with each connected peer."""
         return list(self._registry)
 
     async def wait_sessions_changed(self) -> None:
@@ -144,9 +143,7 @@ class Network(ObservableComponent, Component):
     async def reach(self, node: str) -> PeerSession:
         """Return a session with *node*, dialling it if necessary.
 
-        Args:
-          node: A name, an id, an id prefix of four or more characters, or ``host[:port]``. The
-            default port is 7401.
+        *node* is a name, an id, an id prefix of four or more characters, or ``host[:port]``.
 
         Raises:
           PeerUnknownError: the node or its address is unknown.
@@ -184,6 +181,7 @@ class Network(ObservableComponent, Component):
         return serve_one
 
     def remove_handler(self, method: str) -> None:
+        """Stop serving *method* to peers."""
         self._handlers.pop(method, None)
 
     def watch_expulsions(self, watcher: ExpulsionWatcher) -> None:
@@ -191,6 +189,7 @@ class Network(ObservableComponent, Component):
         self._watchers.append(watcher)
 
     def unwatch_expulsions(self, watcher: ExpulsionWatcher) -> None:
+        """Stop notifying *watcher* of nodes that lose trust."""
         if watcher in self._watchers:
             self._watchers.remove(watcher)
 
@@ -222,14 +221,8 @@ class Network(ObservableComponent, Component):
         if self._contacts is not None:
             await self._contacts.redial(session)
 
-    # The component contract ------------------------------------------------------------------
-
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Open the peer listener and start dialling the seeds.
-
-        Raises as ``open_tls_listener``, or AddressInvalidError for a bad seed or advertised
-        address.
-        """
+        """Open the peer listener and dial the seeds; raise AddressInvalidError for a bad address."""
         self._reset()
         settings = self._settings
         seeds = [(*parse_address(seed, "network.seeds"), seed) for seed in settings.seeds]
@@ -302,6 +295,7 @@ class Network(ObservableComponent, Component):
         logger.info("listening for peers", extra={"address": listener.address})
 
     async def drain(self) -> None:
+        """Stop accepting and dialling, say goodbye to all peers and wait for their sessions to end."""
         self._stopping = True
         if self._accept_loop is not None:
             self._accept_loop.stop()
@@ -326,6 +320,7 @@ class Network(ObservableComponent, Component):
             await self._member_file.close()
 
     async def health_check(self, depth: HealthDepth) -> Health:
+        """Check the peer listener, the seed connections and whether this node's id is duplicated."""
         loop = self._accept_loop
         if loop is None or not loop.accepting:
             return Health(HealthState.UNHEALTHY, "the peer listener is not accepting connections")
@@ -347,6 +342,7 @@ class Network(ObservableComponent, Component):
         return Health(HealthState.HEALTHY, "", details)
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the status of the peer listener, the sessions and the seeds."""
         loop = self._accept_loop
         return {
             "address": self.address,
@@ -387,8 +383,6 @@ class Network(ObservableComponent, Component):
             await self.members.push()
         return node_id in self.members.removed
 
-    # Sessions --------------------------------------------------------------------------------
-
     async def _dial_seeds(self) -> None:
         with self._dialling:
             async with trio.open_nursery() as nursery:
@@ -410,7 +404,7 @@ class Network(ObservableComponent, Component):
             logger.exception("a peer session failed", extra={"peer": session.node_id})
 
     def _register_session(self, session: PeerSession, dialled: str | None) -> None:
-        """Add *session* to the registry; :meth:`_serve` removes it."""
+        """Add *session* to the registry; :meth:`_run_session_until_closed` removes it."""
         assert self._contacts is not None
         assert self._disputes is not None
         assert self._handshakes is not None

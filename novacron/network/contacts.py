@@ -81,9 +81,7 @@ class Contacts:
     async def connect(self, host: str, port: int) -> PeerSession:
         """Dial an address and return the running session; concurrent callers share the result.
 
-        Raises:
-          NetworkError, SecurityError: the connection failed.
-          SelfDialledError: the address is this node's.
+        Raises NetworkError, SecurityError, or SelfDialledError if the address is this node's.
         """
         address = join_address(host, port)
         while (attempt := self._attempts.get(address)) is not None:

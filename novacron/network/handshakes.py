@@ -31,12 +31,7 @@ logger: Final = logging.getLogger("novacron.network")
 
 
 class Handshakes:
-    """Establishes sessions for the caller to run.
-
-    Args:
-      handlers: The methods that peers may call.
-      claims: Notified when this node's id turns out to be in use elsewhere.
-    """
+    """Establishes sessions, and notifies *claims* if this node's id is in use elsewhere."""
 
     def __init__(
         self,
@@ -91,9 +86,7 @@ class Handshakes:
     async def dial(self, host: str, port: int) -> PeerSession:
         """Connect to the node at an address and perform the handshake.
 
-        Raises:
-          NetworkError, SecurityError: the connection or handshake failed.
-          SelfDialledError: the address is this node's.
+        Raises NetworkError, SecurityError, or SelfDialledError if the address is this node's.
         """
         settings, address = self._settings, join_address(host, port)
         started_at = trio.current_time()

@@ -56,10 +56,10 @@ class AcceptLoop:
 
     @property
     def saturated(self) -> bool:
-        """Whether the connection limit has been reached."""
         return self.connections >= self._max_connections
 
     def statistics(self) -> dict[str, Any]:
+        """Return the listener's connection counts and whether it is accepting."""
         return {
             "accepting": self.accepting,
             "connections": self.connections,

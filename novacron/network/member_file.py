@@ -55,6 +55,7 @@ class MemberFile:
             self._members.merge_row(row | {"seen_seconds": row["seen_seconds"] + age_seconds})
 
     async def run(self) -> None:
+        """Save the member list to disk whenever it changes, at most once a second."""
         while True:
             version = self._members.version
             await self._try_save()
