@@ -79,8 +79,7 @@ class Members:
         self._changed: dict[str, int] = {}
         """The version at which each member last changed."""
         self._sent_version: dict[PeerSession, int] = {}
-        """Peers get only later changes, or a thousand nodes would send a million rows per change.
-        """
+        """Peers get only later changes, or 1,000 nodes would send a million rows per change."""
         self._in_flight: set[PeerSession] = set()
         self._limiter = trio.CapacityLimiter(MAX_CONCURRENT_EXCHANGES)
 
@@ -148,6 +147,7 @@ class Members:
         return member.address if member is not None else ""
 
     def all(self) -> list[Member]:
+        """Return all other known nodes of the cluster, including those that are down."""
         self._add_connected_nodes()
         return list(self._known.values())
 

@@ -143,6 +143,7 @@ class Seed:
                 await self._registry.wait_changed()
 
     def statistics(self) -> dict[str, Any]:
+        """Return the seed's connection state, attempts, last error and time until the next dial."""
         return {
             "seed": self.name,
             "state": str(self.state),

@@ -73,8 +73,6 @@ class RttSample(Record):
 
 
 class _Reply:
-    """A request awaiting its response."""
-
     __slots__ = ("done", "response")
 
     def __init__(self) -> None:
@@ -188,6 +186,7 @@ class PeerSession:
         return False
 
     def statistics(self) -> LinkStatistics:
+        """Return the round-trip time, jitter and loss measured by this session's pings."""
         return self.protocol.link.statistics(trio.current_time())
 
     @property
@@ -205,15 +204,8 @@ class PeerSession:
         self.protocol.schedule_ping_burst(count, interval_seconds, trio.current_time())
         self._wake.set()
 
-    # Lifecycle ----------- -----------------------------------------------------------------
-
     async def handshake(self) -> Established:
-        """Exchange Hello and Welcome within the handshake timeout.
-
-        Raises:
-          NetworkError: it failed, as :attr:`outcome` records. The caller must still close the
-            stream.
-        """
+        """Exchange Hello and Welcome; on NetworkError the caller must still close the stream."""
         protocol = self.protocol
         try:
             if self.role is Role.INITIATOR:
@@ -274,17 +266,12 @@ class PeerSession:
             self._handle_events(self.protocol.close_if_drained())
             self._wake_requesters()
 
-    # Requests ------------------------------------------------------------------------------
-
     async def request(self, method: str, body: bytes, *, within: float) -> bytes:
-        """Call *method* on the peer and return the response body.
-
-        Args:
-          within: Total timeout in seconds, including the wait for a request slot.
+        """Call *method* on the peer and return the response body, *within* that many seconds.
 
         Raises:
           RequestFailedError: the peer returned an error.
-          SessionTimeoutError: the request timed out.
+          SessionTimeoutError: the request, or its wait for a slot, timed out.
           ConnectionLostError: the session has ended or is closing.
           MisuseError: *body* exceeds the peer's frame limit.
         """
@@ -372,8 +359,6 @@ class PeerSession:
         self._queue_frame(data)
         self._handle_events(protocol.close_if_drained())
 
-    # Bytes ---------------------------------------------------------------------------------
-
     async def _receive(self) -> None:
         data = await self.stream.receive_some()
         BYTES.inc("received", by=len(data))
@@ -442,8 +427,6 @@ class PeerSession:
         self._outgoing.append(data)
         FRAMES.inc("sent", _FRAME_NAMES[data[5]])
         self._wake.set()
-
-    # Events --------------------------------------------------------------------------------
 
     def _handle_events(self, events: list[Event]) -> None:
         for event in events:

@@ -60,6 +60,7 @@ class _AlertCapture:
     def wrap_bio(
         self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, **options: Any
     ) -> ssl.SSLObject:
+        """Create the TLS object, remembering its outgoing buffer."""
         self._outgoing = outgoing
         self._tls = self._context.wrap_bio(incoming, outgoing, **options)
         return self._tls
@@ -228,6 +229,7 @@ class TlsIncoming:
         return await _handshake(transport, self._contexts, self.peer_address, server=True)
 
     def close(self) -> None:
+        """Close the accepted connection's socket."""
         self._socket.close()
 
 
@@ -274,8 +276,6 @@ async def open_tls_listener(
 
 
 class TlsDialer:
-    """Connects to peers."""
-
     def __init__(self, contexts: ContextFactory) -> None:
         self._contexts = contexts
 
