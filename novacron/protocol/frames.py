@@ -75,6 +75,7 @@ class FrameDecoder:
         return len(self._buffer)
 
     def feed(self, data: bytes | bytearray | memoryview) -> None:
+        """Append received bytes to the decoder's buffer."""
         self._buffer += data
 
     def next_frame(self) -> Frame | None:
@@ -123,9 +124,6 @@ def _bad_magic_error() -> ViolationError:
         why=f"a frame must start with {MAGIC!r}",
         remedy="check that the address is the peer port of a NovaCron node (network.port)",
     )
-
-
-# --- payloads ---------------------------------------------------------------------------------
 
 
 def encode_payload(value: Any) -> bytes:

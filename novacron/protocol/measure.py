@@ -121,6 +121,7 @@ class Link:
         return lost / judged if judged else None
 
     def statistics(self, now: float) -> LinkStatistics:
+        """Return the current round-trip time, jitter, loss and clock offset."""
         trip = self.round_trip
         return LinkStatistics(
             self.samples,

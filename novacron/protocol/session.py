@@ -79,13 +79,9 @@ class LocalParty(Record):
 
 
 class SessionMachine:
-    """The protocol state machine for one end of a session.
+    """The protocol state machine for one end of a session; *now* starts the handshake timeout.
 
-    Args:
-      role: INITIATOR sends Hello (:meth:`start`); ACCEPTOR waits for it.
-      certified_id: The node id in the peer's certificate; None only in tests without TLS.
-      now: When the handshake timeout starts.
-      wall_clock_ns: The source of the ``clock_ns`` fields.
+    *certified_id* is the node id in the peer's certificate; None only in tests without TLS.
     """
 
     def __init__(
@@ -120,8 +116,6 @@ class SessionMachine:
         """Ids of our requests that the peer has not answered yet."""
         self.incoming_ids: set[int] = set()
         """Ids of the peer's requests that we have not answered yet."""
-
-    # Sending ----------------------------------------------------------------------------------
 
     def start(self) -> bytes:
         """Return the initiator's Hello; raise MisuseError on an acceptor or a second call."""
@@ -192,8 +186,6 @@ class SessionMachine:
             return []
         self.state = successor
         return [Closed()]
-
-    # Receiving --------------------------------------------------------------------------------
 
     def receive(self, data: bytes, now: float) -> list[Event]:
         """Process received bytes and return the resulting events.
@@ -303,8 +295,6 @@ class SessionMachine:
         self.incoming_ids.add(request.id)
         events.append(request)
 
-    # Handshake --------------------------------------------------------------------------------
-
     def _handle_hello(
         self, hello: Hello, successor: State, now: float, events: list[Event]
     ) -> None:
@@ -379,8 +369,6 @@ class SessionMachine:
         self._decoder.max_payload = self.local.max_frame_bytes
         self._next_ping = now
         events.append(self.peer)
-
-    # Time -------------------------------------------------------------------------------------
 
     def schedule_ping_burst(self, count: int, interval_seconds: float, now: float) -> None:
         """Send the next *count* pings at a shorter interval, if the session is open.
