@@ -121,7 +121,6 @@ class Images:
         self._power = power
         self._names = names
         self._secret_urls: dict[str, str] = {}
-        """By task id."""
         tasks.register(ImportTask, self._import)
         tasks.register(FetchTask, self._fetch)
         tasks.register_undo(RemoveImage, self._remove, safe_later=True)
@@ -135,6 +134,7 @@ class Images:
         ]
 
     def view(self, reference: str) -> JsonObject:
+        """Return an image's record and the VMs that use it as JSON."""
         return self._view(self._inventory.image(reference))
 
     def _view(self, image: Image) -> JsonObject:
@@ -267,8 +267,6 @@ class Images:
         self._secret_urls[task.id] = url
         scrubbed = {"url": address.display, "needs_credentials": True}
         return task.model_copy(update={"arguments": task.arguments | scrubbed})
-
-    # --- Tasks -----------------------------------------------------------------------------------
 
     async def _import(self, context: TaskContext, task: ImportTask) -> None:
         await self._verify_and_store(context, task, Received(**task.received.model_dump()))

@@ -63,10 +63,8 @@ class Imports:
     ) -> Task:
         """Receive an archive into *pool* and queue a task that creates a stopped VM from it.
 
-        The VM gets a new id. An empty *name* uses the name in the archive.
-
-        Raises VmError: the name is taken, the node is cordoned, or the pool is unknown, absent or
-        full.
+        The VM gets a new id, and the archive's name if *name* is empty. Raises VmError: the name is
+        taken, the node is cordoned, or the pool is unknown, absent or full.
         """
         subject = name or "a VM"
         self._admission.check_new(subject)

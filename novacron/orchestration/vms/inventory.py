@@ -58,6 +58,7 @@ class Inventory:
         self._remote_names: Mapping[str, str] = {}
 
     async def open(self) -> None:
+        """Load the VM and image records from the database into memory."""
         vms, unreadable_vms = await load_records(self._records, "machine", Vm, "VM")
         images, unreadable_images = await load_records(self._records, "image", Image, "image")
         for vm in vms:
@@ -82,8 +83,6 @@ class Inventory:
                     "VM record was written by a later release: upgrade the node to start or change the VM",
                     extra={"vm": vm.name},
                 )
-
-    # --- VMs -------------------------------------------------------------------------------------
 
     @property
     def vms(self) -> Mapping[str, Vm]:
@@ -224,8 +223,6 @@ class Inventory:
             self._replace(id, None)
             self._on_change("vm", id, vm.name)
 
-    # --- References between VMs ------------------------------------------------------------------
-
     def with_current_names(self, vm: Vm) -> Vm:
         """Return *vm* with its references to other VMs resolved to their current names."""
         return with_current_names(vm, self._names() if _has_references(vm) else {})
@@ -255,8 +252,6 @@ class Inventory:
     def _changed_by(self, change: Callable[[Vm], Vm]) -> list[Vm]:
         related = self.related.values()
         return [new for vm in related if vm.id not in self._newer and (new := change(vm)) is not vm]
-
-    # --- Images ----------------------------------------------------------------------------------
 
     @property
     def images(self) -> Mapping[str, Image]:

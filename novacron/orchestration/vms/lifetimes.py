@@ -46,6 +46,7 @@ class VmLifetime(Record):
 
 
 def lifetime_of(vm: Vm) -> VmLifetime:
+    """Return the attributes of *vm* from which its lifetime is predicted."""
     return VmLifetime(vm.name, vm.cpus, vm.memory_bytes, vm.created_at)
 
 

@@ -13,7 +13,8 @@ from novacron.vm.errors import VmConflictError
 class ClusterNames(Protocol):
     """Cluster-wide VM names. ``check`` and ``reserve`` raise VmConflictError for a taken name."""
 
-    async def check(self, name: str, vm_id: str) -> None: ...
+    async def check(self, name: str, vm_id: str) -> None:
+        """Raise VmConflictError if another VM in the cluster has this name."""
 
     async def reserve(self, name: str, vm_id: str) -> None: ...
 

@@ -96,8 +96,6 @@ class Overlays:
             return None
         return guest
 
-    # --- Creating --------------------------------------------------------------------------------
-
     def check_snapshot_limit(self, vm: Vm) -> None:
         """Raise VmConflictError if *vm* has reached the snapshot limit."""
         if (count := len(vm.visible_snapshots())) >= MAX_SNAPSHOTS:
@@ -125,9 +123,8 @@ class Overlays:
     async def prepare(self, task: TaskContext, vm: Vm) -> list[OverlaySwitch]:
         """Create an empty overlay for each disk and save it in the VM's record.
 
-        Pass the result to :func:`overlays.switch_overlays` to switch a running guest. The record comes
-        first: an empty overlay reads as its backing volume, so no write is lost whether or not QEMU
-        switched.
+        Pass the result to :func:`overlays.switch_overlays` for a running guest. The record comes
+        first: an empty overlay reads as its backing volume, so a missed switch loses no write.
         """
         overlays = await self.name_overlays(vm, vm.disks)
         pairs = [pair for pair in zip(vm.disks, overlays, strict=True) if pair[0].kind == "disk"]
@@ -154,8 +151,6 @@ class Overlays:
         if (vm := self._inventory.vms.get(step.id)) is not None:
             await self.merge_if_needed(vm)
 
-    # --- Merging ---------------------------------------------------------------------------------
-
     async def merge_if_needed(self, vm: Vm) -> None:
         if await self._has_unmerged(vm):
             await self.merge_later(vm, ())
@@ -174,8 +169,7 @@ class Overlays:
     ) -> str:
         """Delete unreferenced *discarded* volumes (pool, name) and merge all unneeded overlays.
 
-        Safe to interrupt at any point. Returns why a merge was postponed (it is retried
-        automatically), or an empty string.
+        Safe to interrupt. Returns why a merge was postponed for a later retry, or an empty string.
         """
         earlier = self._retries.get(id, _Retry(0.0, FIRST_RETRY_SECONDS / 2, frozenset()))
         volumes = earlier.discarded | {Volume(*one) for one in discarded}
@@ -282,16 +276,19 @@ class _VolumeOwner:
         self.guest = guest
 
     def needed(self) -> set[str]:
+        """Return the names of the volumes in this pool that the VM's record refers to."""
         volumes = volumes_of(self._inventory.find_vm(self._id))
         return {one.name for one in volumes if one.pool == self._pool}
 
     async def rename(self, old: str, new: str) -> None:
+        """Rename a volume in the VM's record."""
         await self._inventory.modify(
             self._id, lambda vm: _with_volume_renamed(vm, Volume(self._pool, old), new)
         )
 
     @contextlib.asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:
+        """Pause the guest for the duration of the block."""
         assert self.guest is not None
         held = await overlays.mark_paused(self.guest)
         if held:
