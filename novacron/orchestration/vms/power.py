@@ -114,8 +114,6 @@ class Power:
             )
         return guest
 
-    # --- Starting --------------------------------------------------------------------------------
-
     async def adopt_running(self, nursery: trio.Nursery) -> None:
         """Adopt every running VM, whoever started it, and supervise VMs in *nursery* from now on."""
         self._nursery = nursery
@@ -335,8 +333,6 @@ class Power:
         if id in self.guests:
             self.guests[id].name = name
 
-    # --- Policy ----------------------------------------------------------------------------------
-
     async def _apply_restart_policy(self, id: str, run: int, *, clean: bool) -> None:
         while True:
             # A task may have stopped the VM, and must record the desired state first.
@@ -433,8 +429,6 @@ class Power:
         """Wait until no QEMU launch is in progress for the VM."""
         while id in self._launching:
             await self._launching[id].wait()
-
-    # --- Stopping--------------------------------------------------------------------------------
 
     async def stop(
         self,

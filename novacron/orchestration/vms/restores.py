@@ -205,8 +205,6 @@ class Restores:
                 return True
         return False
 
-    # --- Rolling back ----------------------------------------------------------------------------
-
     async def _roll_back(self, undo: UndoRestore) -> Trashed:
         """Roll back a restore, booting the VM afresh if the restore stopped it."""
         vm = self._inventory.vms.get(undo.id)
@@ -250,8 +248,6 @@ class Restores:
         if entry is not None:
             log_trashed(entries_of_vm(vm)[-1])
         return vm
-
-    # --- Cleaning up -----------------------------------------------------------------------------
 
     async def clean_up_later(
         self, vm: Vm, discarded: Iterable[tuple[str, str]] = (), files: Iterable[str] = ()

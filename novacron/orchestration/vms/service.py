@@ -97,8 +97,6 @@ class VmService:
         self.screen = access.screen
         self.port = access.port
 
-    # --- Queries ---------------------------------------------------------------------------------
-
     def list(self) -> Sequence[JsonObject]:
         """List all VMs by name. Queries no QEMU, so a hung VM does not block the list."""
         return self.summarize(self._inventory.vms.values())
@@ -147,8 +145,6 @@ class VmService:
             "exposed": self._fence.exposed(vm),
             "replica": self._fence.replica(vm),
         }
-
-    # --- Changes ------------ ---------------------------------------------------------------------
 
     async def create(self, request: CreateVm, caller: str, machine_type: str = "") -> Task:
         """Validate a create request and queue its task. *machine_type* defaults to the newest.
