@@ -49,4 +49,5 @@ class Entry:
         return entry
 
     def view(self) -> JsonObject:
+        """Return the task as JSON, with its version and progress."""
         return self.task.view() | {"version": self.version, "progress": self.progress._asdict()}

@@ -6,15 +6,11 @@ from novacron.record import Record
 
 MIN_SAMPLE_SECONDS = 0.5
 WINDOW_SECONDS = 10.0
-
-
 MAX_RESEND_RATIO = 0.9
 """If this fraction of a round must be resent, the remaining time is unpredictable."""
 
 
 class Progress(Record):
-    """The progress of a task."""
-
     done: int = 0
     total: int = 0
     unit: str = ""
@@ -67,6 +63,7 @@ class PrecopyEstimator:
         self._resend_ratio = 0.0
 
     def update(self, number: int, remaining: int, per_second: float) -> Speed:
+        """Record the bytes left in a pre-copy round and return the estimated time left."""
         if number > self._round:
             if self._round and self._begin:
                 self._resend_ratio = remaining / self._begin

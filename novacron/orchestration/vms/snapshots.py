@@ -99,8 +99,6 @@ class Snapshots:
             f"novacron vm snapshots {vm.name}",
         )
 
-    # --- Creating --------------------------------------------------------------------------------
-
     async def create(self, request: TakeSnapshot, caller: str) -> Task:
         """Queue a task that creates a snapshot, with memory if requested. Raises VmError."""
         vm = self._inventory.find_vm(request.vm)
@@ -184,8 +182,6 @@ class Snapshots:
     async def _remove_file(self, step: RemoveFile) -> None:
         await driver_for(self._pools, step.pool).delete(step.file)
 
-    # --- Restoring -------------------------------------------------------------------------------
-
     async def restore(self, request: RestoreSnapshot, caller: str) -> Task:
         """Queue a task that restores a snapshot; later writes go to the trash. Raises VmError."""
         vm = self._inventory.find_vm(request.vm)
@@ -203,8 +199,6 @@ class Snapshots:
         if snapshot is None:
             raise _snapshot_deleted_error(vm, "restore")
         await self._restores.run(context, vm, snapshot)
-
-    # --- Deleting --------------------------------------------------------------------------------
 
     async def delete(self, request: DeleteSnapshot, caller: str) -> Task:
         """Queue a task that deletes a snapshot and merges its overlays while the VM runs."""

@@ -43,6 +43,7 @@ class Entry(Record):
 
     @property
     def kind(self) -> Kind:
+        """What the entry holds: an earlier VM state, a disk, a deleted VM or orphaned files."""
         if self.vm is None:
             return "files"
         return "vm" if self.folder is not None else self.displaced.scope

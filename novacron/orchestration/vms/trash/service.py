@@ -119,8 +119,6 @@ class Trash:
             used += await driver_for(self._pools, disk.pool).used_bytes([file])
         return used
 
-    # --- Restoring -------------------------------------------------------------------------------
-
     async def restore(self, request: RestoreTrashEntry, caller: str) -> Task:
         """Queue a task that restores a trash entry. Raises VmError if that is not possible now."""
         entry = self._store.find(request.entry)
@@ -168,8 +166,6 @@ class Trash:
             )
         return entry
 
-    # --- Purging ---------------------------------------------------------------------------------
-
     async def purge(self, request: OfTrashEntry, caller: str) -> Task:
         """Queue a task that permanently deletes a trash entry. Raises VmNotFoundError."""
         return await self._enqueue_purge(self._store.find(request.entry), caller)
@@ -193,8 +189,6 @@ class Trash:
             if (folder := self._store.folders.get(arguments.holder)) is not None:
                 await self._store.purge(folder, arguments.entry)
             await context.commit(result={"entry": arguments.entry})
-
-    # --- Expiry ----------------------------------------------------------------------------------
 
     async def run(self) -> None:
         """Periodically purge expired trash entries."""

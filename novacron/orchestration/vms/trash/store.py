@@ -56,15 +56,15 @@ class TrashStore:
         """Called with the id of each folder that is saved or removed."""
 
     async def open(self) -> None:
+        """Load the records of the trashed directories from the database."""
         folders, self.unreadable = await load_records(
             self._records, FOLDER_RECORD, Folder, "trash entry"
         )
         self._folders.update((folder.id, folder) for folder in folders)
 
-    # --- Queries ---------------------------------------------------------------------------------
-
     @property
     def folders(self) -> Mapping[str, Folder]:
+        """The trashed directories of deleted VMs and orphaned files, by id."""
         return self._folders
 
     def entries(self) -> list[Entry]:
@@ -111,8 +111,6 @@ class TrashStore:
     async def has_directories(self, vm: Vm) -> bool:
         """Return whether the directory of *vm* exists in each of its pools."""
         return all([await driver_for(self._pools, name).has_vm(vm.id) for name in pools_of_vm(vm)])
-
-    # --- Adding ------------------------------------------------------------------------------
 
     def new_marker(self, reason: DisplacedBy) -> Displaced:
         """Return the reason and expiry time for an entry that goes to the trash now."""
@@ -245,8 +243,6 @@ class TrashStore:
             await self._records.apply(Put(FOLDER_RECORD, folder.id, None, folder.model_dump_json()))
             self._folders[folder.id] = folder
             self._notify_changed(folder.id)
-
-    # --- Removing - ------------------------------------------------------------------------------
 
     async def purge(self, folder: Folder, entry_id: str) -> None:
         """Delete an entry of *folder* and the files that no other entry needs. Idempotent."""
