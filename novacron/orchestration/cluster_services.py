@@ -40,9 +40,8 @@ if TYPE_CHECKING:
 class ClusterServices:
     """This node's cluster-wide services.
 
-    *mode* returns the current network mode. *wait_open* returns once this node's records are
-    loaded; before that it would report no VMs. *wait_for_peer* returns once this node knows
-    another.
+    *mode* returns the network mode. *wait_open* returns once this node's records are loaded (before
+    that it would report no VMs), and *wait_for_peer* once this node knows another.
     """
 
     def __init__(

@@ -273,6 +273,7 @@ class Orchestration(Announcer, ObservableComponent):
             await self._parts.usage.save()
 
     async def health_check(self, depth: HealthDepth) -> Health:
+        """Report degraded health while the disk is full or a storage pool is unavailable."""
         if self._disk_full_error is not None:
             return Health(
                 HealthState.DEGRADED, f"{self._disk_full_error.what}: {self._disk_full_error.why}"
@@ -286,12 +287,12 @@ class Orchestration(Announcer, ObservableComponent):
         return HEALTHY
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the numbers of VMs, running VMs and images."""
         return {} if self._parts is None else self._parts.statistics()
-
-    # --- Node-wide operations ---------- ----------------------------------------------------------
 
     @property
     def agent(self) -> Agent:
+        """The agent that keeps this node's VMs in their desired state."""
         assert self._parts is not None
         return self._parts.agent
 
@@ -338,6 +339,7 @@ class Orchestration(Announcer, ObservableComponent):
 
     @property
     def migration(self) -> MigrationSource:
+        """The service that migrates VMs away from this node."""
         assert self._parts is not None
         return self._parts.migration
 

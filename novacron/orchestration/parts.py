@@ -312,10 +312,12 @@ class Parts:
                 self.events.publish("vm", vm.id, vm.name)
 
     async def close(self) -> None:
+        """Stop starting tasks and close the VM database."""
         self.tasks.close()
         await self.records.close()
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the numbers of VMs, running VMs and images."""
         return {
             "machines": len(self.inventory.vms),
             "running": len(self.power.guests),

@@ -19,6 +19,7 @@ class MessageInvalidError(NetworkError, RemoteProtocolError):
 
 
 def encode(content: Any) -> bytes:
+    """Encode a message for a peer as JSON, compressed if it is long."""
     text = json.dumps(content, separators=(",", ":")).encode()
     return text if len(text) <= MAX_UNCOMPRESSED_BYTES else zlib.compress(text, 1)
 

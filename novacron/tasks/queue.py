@@ -2,8 +2,7 @@
 
 A task runs at least once. Before each lasting effect it records an undo step; the steps are dropped
 in the transaction that stores its result. A failed, cancelled or interrupted task is rolled back
-and can be retried from the start. A failed rollback is shown on its VM and retried before that VM's
-next task.
+and can be retried. A failed rollback is shown on its VM and retried before that VM's next task.
 """
 
 from __future__ import annotations
@@ -120,9 +119,8 @@ class Tasks:
     ) -> None:
         """Register *handler* for tasks of *kind*; it must end with :meth:`TaskContext.commit`.
 
-        Args:
-          idle: The task only waits for other tasks, and counts against no limit.
-          despite_rollback: The task runs even if an earlier rollback fails again, as a stop must.
+        *idle*: the task only waits for other tasks, and counts against no limit.
+        *despite_rollback*: it runs even if an earlier rollback fails again, as a stop must.
         """
 
         async def run(context: TaskContext) -> None:
@@ -259,8 +257,6 @@ class Tasks:
         """Stop starting tasks. Running ones are rolled back when the node next starts."""
         self._nursery = None
 
-    # --- Queries---------------------------------------------------------------------------------
-
     def list(self, state: str = "all") -> Sequence[JsonObject]:
         """List tasks, newest first."""
         return [
@@ -335,8 +331,6 @@ class Tasks:
             if entry.task.state not in ENDED
             for id in entry.task.holds[:1]
         }
-
-    # --- Running ---------------------------------------------------------------------------------
 
     def _start_waiting(self) -> None:
         if self._nursery is None:
@@ -455,8 +449,6 @@ class Tasks:
             }
             await self._finish(entry, "failed", (), error=error)
 
-    # --- Rollbacks that failed -------------------------------------------------------------------
-
     async def _finish_rollbacks(self, entry: Entry) -> None:
         """Retry pending rollbacks on the task's resources, newest first. Raises VmConflictError."""
         task = entry.task
@@ -495,8 +487,6 @@ class Tasks:
             entry.retrying_rollback = False
             self._held.difference_update(holds)
         self._start_waiting()
-
-    # --- Storage ---------------------------------------------------------------------------------
 
     def _to_record(self, task: Task) -> Put:
         return Put("task", task.id, None, task.model_dump_json())

@@ -26,15 +26,11 @@ class UndoStep(Stored):
 
 
 class Undo(Stored):
-    """The stored form of an :class:`UndoStep`."""
-
     kind: str
     arguments: dict[str, Any] = Field(default_factory=dict)
 
 
 class Task(Stored):
-    """The stored record of a task."""
-
     id: str = Field(default_factory=new_id)
     kind: str
     subject: str = ""

@@ -33,6 +33,7 @@ class UnreadableRecord(Record):
 
     @property
     def notice(self) -> str:
+        """The warning that tells the operator why the record is unreadable and what to do."""
         return f"the record of {self.subject} {self.name} cannot be read ({self.why}); it is retained but not used. Run the release that wrote it, or restore vm/state.db from a backup"
 
     def _field(self, name: str) -> str:
