@@ -35,8 +35,7 @@ class Rule(Record):
     """The resource kinds involved (see ``resources.KINDS``); empty means the whole node."""
 
 
-_TRANSFER = ("tenant", "directory")
-"""A transfer concerns the tenant that owns the files, and their directory on this node."""
+_TRANSFER = ("tenant", "directory")  # the files' owner, and their directory on this node
 
 RULES: dict[str, Rule] = {
     "status.read": Rule(Role.VIEWER, node=True),
@@ -218,7 +217,6 @@ class Decision(Record):
     allowed: bool
     action: str
     why: str
-    """The reason, for display."""
     remedy: str = ""
 
 
@@ -230,9 +228,8 @@ def decide(
 ) -> Decision:
     """Decide whether *principal* is authorized to perform *action*.
 
-    Args:
-      resources: ``kind:name`` of every resource involved, or None if not yet known. In that case
-        the action is checked again once they are.
+    *resources* holds the ``kind:name`` of every resource involved, or None if not yet known; the
+    action is then checked again once they are.
     """
     rule = (RULES if rules is None else rules).get(action)
     if rule is None:

@@ -19,8 +19,7 @@ MAX_PATTERN_LENGTH = 512
 
 _TENANT = re.compile(r"[A-Za-z0-9._-]{1,64}|[A-Za-z0-9._-]{0,63}\*")
 
-KINDS = ("tenant", "directory")
-"""The resource kinds that a token can be restricted to."""
+KINDS = ("tenant", "directory")  # the resource kinds that a token can be restricted to
 
 
 def tenant(name: str) -> str:
@@ -54,11 +53,7 @@ def matches(pattern: str, resource: str) -> bool:
 
 
 def check_patterns(patterns: Iterable[str]) -> tuple[str, ...]:
-    """Validate resource patterns and return them normalized, sorted and deduplicated.
-
-    Raises:
-      TokenInvalidError: A pattern is invalid, or there are too many.
-    """
+    """Return resource patterns normalized, sorted and deduplicated, or raise TokenInvalidError."""
     unique = sorted({_normalize_pattern(pattern) for pattern in patterns})
     if not unique:
         raise _invalid_token_error(

@@ -40,7 +40,6 @@ class Principal(Record):
     name: str
     """The id of the token or of the node, as the audit log names it."""
     role: Role
-    resources: tuple[str, ...] = ("*",)
-    """Patterns that restrict the role; see :mod:`novacron.security.access.resources`."""
+    resources: tuple[str, ...] = ("*",)  # restrict the role; see ``access.resources``
     address: str = ""
     """The client's IP address, for the audit log of a node that a change is forwarded to."""

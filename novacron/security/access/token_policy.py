@@ -31,8 +31,7 @@ PREFIX = "nct"
 CLUSTER_PREFIX = "ncc"
 STATE_PREFIX = "ncs"
 JOIN_PREFIX = "ncj"
-RETENTION_SECONDS = 30 * 86400.0
-"""How long an expired or revoked token stays listed."""
+RETENTION_SECONDS = 30 * 86400.0  # how long an expired or revoked token stays listed
 MAX_NAME_LENGTH = 64
 NAME_PATTERN = (
     rf"[^\x00-\x1f\x7f-\x9f\u200b-\u200f\u2028-\u202e\u2060-\u206f\ufeff]{{1,{MAX_NAME_LENGTH}}}"
@@ -74,6 +73,7 @@ class Token(Record):
         return "current" if hmac.compare_digest(self.hash, hash) else found
 
     def state(self, now: float) -> str:
+        """Return whether the token is ``active``, ``expired`` or ``revoked`` at *now*."""
         if self.revoked is not None:
             return "revoked"
         return "active" if self.expires is None or now < self.expires else "expired"
@@ -112,10 +112,8 @@ def new_token(
 ) -> tuple[Token, CreatedToken]:
     """Create a token and return its stored record and its secret.
 
-    It is valid for *ttl* seconds, or until revoked if *ttl* is None.
-
-    Raises:
-      TokenInvalidError: The name, role, a resource or the TTL is invalid.
+    It is valid for *ttl* seconds, or until revoked if *ttl* is None. Raises TokenInvalidError if
+    the name, role, a resource or the TTL is invalid.
     """
     # Nodes authenticate with certificates and join with join tokens.
     if role not in (Role.VIEWER, Role.OPERATOR, Role.ADMIN):

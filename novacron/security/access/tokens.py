@@ -1,8 +1,7 @@
 """Node-local API tokens in ``secrets/tokens.json``, and the file store shared with join tokens.
 
 The node and ``novacron token`` change the same file under a lock; the node sees a change at the
-next
-request. The rules for tokens are in :mod:`novacron.security.access.token_policy`.
+next request. The rules are in :mod:`novacron.security.access.token_policy`.
 """
 
 from __future__ import annotations
@@ -45,14 +44,25 @@ _CHECKS = Counter(
 
 class StoredToken(Protocol):
     @property
-    def id(self) -> str: ...
+    def id(self) -> str:
+        """The token's public identifier."""
+
     @property
-    def expires(self) -> float | None: ...
+    def expires(self) -> float | None:
+        """When the token expires, in seconds since the epoch; None for never."""
+
     @property
-    def revoked(self) -> float | None: ...
-    def state(self, now: float) -> str: ...
-    def describe(self, now: float) -> dict[str, Any]: ...
-    def _replace(self, **changes: Any) -> Self: ...
+    def revoked(self) -> float | None:
+        """When the token was revoked, in seconds since the epoch; None if it was not."""
+
+    def state(self, now: float) -> str:
+        """Return ``active``, or the reason why the token is no longer valid."""
+
+    def describe(self, now: float) -> dict[str, Any]:
+        """Return the token's metadata for display, without its hash."""
+
+    def _replace(self, **changes: Any) -> Self:
+        """Return a copy of the token with the given fields changed."""
 
 
 T = TypeVar("T", bound=StoredToken)
@@ -69,7 +79,6 @@ class TokenFile(ABC, Generic[T]):
     versions: ClassVar[tuple[int, ...]]
     kind: ClassVar[str]
     remedy: ClassVar[str]
-    """The remedy shown when the file is corrupt."""
 
     def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
         self.path = directory.secrets / self.file_name
@@ -164,10 +173,8 @@ class Tokens(TokenFile[Token]):
     def open_blocking(self, *, create: bool = True) -> tuple[bool, list[str]]:
         """Load the tokens, creating the admin token on first boot.
 
-        Returns whether it was created, and warnings for the operator.
-
-        Raises:
-          SecretReferenceError: ``secrets/admin.token`` is accessible to other users.
+        Returns whether it was created, and warnings for the operator. Raises SecretReferenceError
+        if ``secrets/admin.token`` is accessible to other users.
         """
         warnings = []
         try:
@@ -235,6 +242,7 @@ class Tokens(TokenFile[Token]):
         return created
 
     def revoke_blocking(self, id: str) -> None:
+        """Revoke an API token, and delete the admin token file if it holds that token."""
         super().revoke_blocking(id)
         if self._is_in_admin_file(id):
             # If the list is ever lost, a boot must not adopt the revoked token from this file.

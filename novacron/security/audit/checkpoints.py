@@ -41,21 +41,16 @@ class AuditCheckpoint(Record):
 
     @property
     def when(self) -> str:
+        """The time at which the checkpoint was recorded, formatted for display."""
         return documents.format_time(self.recorded)
 
     def document(self) -> dict[str, Any]:
+        """Return the checkpoint as a JSON-serializable dict."""
         return {"node_id": self.node_id, "seq": self.seq, "hash": self.hash, "recorded": self.when}
 
 
 def read_anchors(document: Any, where: str) -> list[AuditCheckpoint]:
-    """Parse the anchors in *document*, the output of ``novacron audit anchors --json``.
-
-    Args:
-      where: The source to name in errors.
-
-    Raises:
-      AnchorsInvalidError: The document is malformed.
-    """
+    """Parse the output of ``novacron audit anchors --json``, or raise AnchorsInvalidError."""
     entries = document.get("anchors") if isinstance(document, dict) else None
     if not isinstance(entries, list):
         raise _anchors_error(where, 'expected {"anchors": [...]}')
@@ -73,11 +68,7 @@ def read_anchors(document: Any, where: str) -> list[AuditCheckpoint]:
 
 
 def read_anchors_file(path: Path) -> list[AuditCheckpoint]:
-    """Read audit checkpoints from a JSON file.
-
-    Raises:
-      AnchorsInvalidError: The file is unreadable or malformed.
-    """
+    """Read audit checkpoints from a JSON file, or raise AnchorsInvalidError."""
     try:
         document = json.loads(path.read_bytes())
     except OSError as exc:
@@ -96,11 +87,7 @@ def _anchors_error(where: str, why: str) -> AnchorsInvalidError:
 
 
 class CheckpointVerifier:
-    """Compares a node's checkpoints with its audit log as the log is read from the start.
-
-    Args:
-      after: Ignore anchors up to this sequence number.
-    """
+    """Compares the checkpoints past record *after* with the audit log, read from the start."""
 
     def __init__(self, anchors: Iterable[AuditCheckpoint], after: int = 0) -> None:
         self._given = sorted(
@@ -176,15 +163,12 @@ def _describe_unverified(newest: AuditCheckpoint, first: int | None) -> str:
 
 
 def read_record_hash(directory: Path, seq: int) -> str | None:
-    """Read the hash of record *seq* from the audit log in *directory*.
+    """Read the hash of record *seq* from the audit log in *directory*, or raise OSError.
 
     Returns "" if the record is missing or corrupt, and None if the log starts after it (its file
     expired or was removed).
 
     Blocks: about 1 ms for a record near the end of its file, otherwise 50 ms per 64 MiB scanned.
-
-    Raises:
-      OSError: The log cannot be read.
     """
     files = audit_files(directory)
     holding = [path for path in files if first_seq(path) <= seq]

@@ -35,9 +35,7 @@ class AuditHead:
     def read(self) -> HeadSlot | None:
         """Return the newest valid slot of the head file, or None if the file does not exist.
 
-        Raises:
-          ValueError: Both slots are corrupt.
-          OSError: The file cannot be read.
+        Raises ValueError if both slots are corrupt, and OSError if the file cannot be read.
         """
         try:
             data = self.path.read_bytes()
