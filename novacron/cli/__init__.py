@@ -29,7 +29,6 @@ DEFAULT_ACTIONS = {
     "node": "capacity",
     "cluster": "status",
 }
-"""The action that each command runs when none is given."""
 
 SYNONYMS = {"ls": "list", "ps": "list", "rm": "delete", "info": "show", "inspect": "show"}
 """Aliases for the actions of ``vm``, ``image`` and ``context``."""
@@ -37,8 +36,7 @@ SYNONYMS = {"ls": "list", "ps": "list", "rm": "delete", "info": "show", "inspect
 _LEADING_OPTIONS = ("-c", "--config", "--context", "--set", "--data-dir", "--log-")
 """Prefixes of the configuration options, which may also precede the command."""
 
-EXIT_INTERRUPTED = 130
-"""128 + SIGINT, by shell convention."""
+EXIT_INTERRUPTED = 130  # 128 + SIGINT, by shell convention.
 
 
 def main(argv: Sequence[str] | None = None) -> int:

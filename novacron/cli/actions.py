@@ -51,8 +51,7 @@ def add_node_action(
 def add_shared_options(actions: Subparsers, *, forwardable: bool = True) -> None:
     """Add the node selection options to every subcommand in *actions*, after its own.
 
-    Args:
-      forwardable: Whether to offer ``--node``, which forwards the request to another node.
+    *forwardable* offers ``--node``, which forwards the request to another node.
     """
     for parser in actions.choices.values():
         if parser.get_default("run") is not None:

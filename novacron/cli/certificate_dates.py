@@ -11,8 +11,7 @@ from email.utils import parsedate_to_datetime
 
 from novacron.outbound import format_utc
 
-_NO_CHECK_TIME = 0x200000
-"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME."""
+_NO_CHECK_TIME = 0x200000  # OpenSSL's X509_V_FLAG_NO_CHECK_TIME.
 _CLOCK_TOLERANCE_SECONDS = 60
 
 COMPARE_CLOCKS = (

@@ -27,14 +27,12 @@ if TYPE_CHECKING:
     import http.client
 
 
-TIMEOUT_SECONDS = 10.0
-"""Per response; a full health check takes up to five seconds."""
+TIMEOUT_SECONDS = 10.0  # Per response; a full health check takes up to five seconds.
 
 WRITE_TIMEOUT_SECONDS = 35.0
 """Slightly above ``api.request_timeout``: the node may have to contact a peer first."""
 
-UPLOAD_TIMEOUT_SECONDS = 300.0
-"""Per step of an upload; in the last one the node flushes everything to disk."""
+UPLOAD_TIMEOUT_SECONDS = 300.0  # Per step; in the last one the node flushes everything to disk.
 
 MAX_RESPONSE_BYTES = 16 * 1024 * 1024
 """The largest legitimate response, a large node's boot report, is far smaller."""
@@ -85,20 +83,14 @@ class NodeClient(Endpoint):
 
     def __init__(self, address: str, token: str | None, ca_file: Path | None, *, tls: bool) -> None:
         super().__init__(address, ca_file, tls=tls)
-        self.user = ""
-        """The person who runs the command, for the node's audit log."""
-        self.node = ""
-        """The node that calls are forwarded to; empty for the node at the address."""
+        self.user = ""  # The person who runs the command, for the node's audit log.
+        self.node = ""  # The node that calls are forwarded to; empty for the one at the address.
         self._token = token
 
     def get(
         self, path: str, action: str | None = None, *, timeout_seconds: float | None = None
     ) -> Any:
-        """Send ``GET /api/v1/<path>`` and return the JSON response; see :meth:`post`.
-
-        Raises:
-          ApiError: The node is unreachable, rejects the request or sends an invalid response.
-        """
+        """Send ``GET /api/v1/<path>`` and return the JSON response, or raise ApiError."""
         action = f"serve {path}" if action is None else action
         return self._call(
             "GET",
@@ -118,12 +110,8 @@ class NodeClient(Endpoint):
     ) -> Any:
         """Send ``POST /api/v1/<path>`` with the optional body *content*; return the JSON response.
 
-        *action* completes "the node refused to" in errors. Without it, the error starts with the
-        node's own message.
-
-        Raises:
-          OutcomeUnknownError: The request was sent, but may or may not have taken effect.
-          ApiError: As for :meth:`get`.
+        *action* completes "the node refused to" in errors; without it, they start with the node's
+        own message. Raises OutcomeUnknownError if the request may have taken effect, else ApiError.
         """
         body = b"" if content is None else json.dumps(content).encode()
         return self._call("POST", path, body, action, timeout_seconds)
@@ -323,10 +311,8 @@ def _outcome_unknown_error(cause: ApiError, path: str) -> OutcomeUnknownError:
 def client_for(args: argparse.Namespace) -> NodeClient:
     """Return a client for the node that the options in *args* select.
 
-    Raises:
-      NodeNotRunningError: no address was given and no node runs on the data directory.
-      ConfigInvalidError: as :func:`novacron.config.load`.
-      ContextError: the context is unknown.
+    Raises ConfigInvalidError, ContextError or, without an address or a local node,
+    NodeNotRunningError.
     """
     # Resolve once, so that a concurrent `context use` cannot redirect a running command.
     args.context = selected_context(args)

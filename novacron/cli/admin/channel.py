@@ -53,10 +53,7 @@ def run_command(arguments: Sequence[str]) -> int:
 
 
 def send_request(content: dict[str, Any]) -> dict[str, Any]:
-    """Send a request to the admin service and return the response.
-
-    Raises NotAdministratorError or AdminServiceError.
-    """
+    """Return the admin service's response; raise NotAdministratorError or AdminServiceError."""
     if not is_administrator():
         raise _permission_error()
     line = json.dumps({**content, "environment": dict(os.environ)}).encode() + b"\n"

@@ -102,6 +102,7 @@ def _run_as_node(args: argparse.Namespace, root: Path, command: Callable[[], int
 
 
 def _run_as_root(args: argparse.Namespace, root: Path, command: Callable[[], int]) -> int:
+    """Run *command* for root, as the node's user if it uses the data directory."""
     caller = rights.current_user()
     node = node_user(root) or caller
     sudo_user = _sudo_user()

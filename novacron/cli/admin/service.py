@@ -27,13 +27,13 @@ from novacron.cli.local_node import describe_access
 from novacron.config.provenance import Override
 
 _SO_PEERGROUPS = 59
-_GROUPS_BYTES = 1024
-"""The largest buffer that Python's getsockopt accepts: 256 groups."""
+_GROUPS_BYTES = 1024  # The largest buffer that Python's getsockopt accepts: 256 groups.
 _MAX_REQUEST_BYTES = 4 * 1024 * 1024
 _REQUEST_TIMEOUT_SECONDS = 30.0
 
 
 def main() -> int:
+    """Check the caller's group, serve its request and return the service's exit status."""
     connection = socket.socket(fileno=os.dup(0))
     caller, group = _peer_credentials(connection), admin_group()
     node = node_user(installation.DATA_DIRECTORY)
@@ -80,6 +80,7 @@ def _read_request(connection: socket.socket) -> dict[str, Any]:
 
 
 def _describe_node_access(options: dict[str, Any]) -> dict[str, Any]:
+    """Return the local node's API address, token and CA for the client's *options*."""
     args = argparse.Namespace(**options)
     args.settings = [Override(*each) for each in args.settings]
     return describe_access(args)

@@ -34,14 +34,13 @@ class Staging:
     """One command's temporary copies in the data directory; a lazy context manager."""
 
     def __init__(self, args: argparse.Namespace, *, detaching_option: str = "") -> None:
-        """*detaching_option* names the given option, if any, that exits before the node is done."""
+        """Set up staging; *detaching_option* is the given option that exits early, if any."""
         # Only a command that runs as the node's user targets the local node and can write there.
         self._enabled = rights.is_impersonating_node() and not getattr(args, "at_node", None)
         self._args = args
         self._detaching_option = detaching_option
         self._cleanup = ExitStack()
-        self.skipped: list[str] = []
-        """The directory entries that were skipped, each with the reason."""
+        self.skipped: list[str] = []  # Directory entries, each with the reason.
 
     def __enter__(self) -> Staging:
         return self

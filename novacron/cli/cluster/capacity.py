@@ -24,7 +24,7 @@ from novacron.cli.times import format_time, parse_future_time
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``node`` and its actions."""
+    """Add the ``novacron node`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "node",
