@@ -46,10 +46,8 @@ class PeerCall(Generic[Request, Response]):
     ) -> Response:
         """Call this method on the node with id *node* and return its response.
 
-        Raises:
-          NetworkError: no response in time. The request may have been carried out.
-          UnknownRequestError: the node's release lacks this method.
-          VmError: the node refused, or its response is invalid.
+        Raises NetworkError on timeout (the request may have been carried out), UnknownRequestError
+        if the node's release lacks the method, and VmError for a refusal or an invalid response.
         """
         body = await peers.request(node, self.method, self._encode(request), within=timeout_seconds)
         return self._decode(self._response, body, "response")

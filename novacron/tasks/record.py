@@ -26,6 +26,8 @@ class UndoStep(Stored):
 
 
 class Undo(Stored):
+    """The stored form of an :class:`UndoStep`."""
+
     kind: str
     arguments: dict[str, Any] = Field(default_factory=dict)
 
