@@ -65,19 +65,15 @@ class Peers(Protocol):
     @property
     def pba(self) -> Pba | None:
         """The service that predicts and allocates link bandwidth, if it is running."""
-        ...
 
     async def find(self, reference: str) -> Node:
         """Resolve a node by name, id or address. Raises NetworkError or VmNotFoundError."""
-        ...
 
     def all(self) -> list[Node]:
         """Return all other known nodes."""
-        ...
 
     def round_trips(self) -> dict[str, float | None]:
         """Return the round-trip time in seconds to each connected peer, by node id."""
-        ...
 
     async def request(
         self, node: str, method: str, body: JsonObject, *, within: float = TIMEOUT_SECONDS
@@ -87,7 +83,6 @@ class Peers(Protocol):
         Raises NetworkError on timeout (the request may have been carried out), UnknownRequestError
         if the peer lacks the method, and VmError if it refused.
         """
-        ...
 
     def register_handler(self, method: str, handler: RequestHandler) -> None: ...
 
@@ -164,6 +159,7 @@ class NodePeers:
         self._network.register_handler(method, serve)
 
     def round_trips(self) -> dict[str, float | None]:
+        """Return the round-trip time in seconds to each responsive peer, by node id."""
         now = trio.current_time()
         return {
             session.node_id: session.protocol.link.round_trip.smoothed
@@ -189,6 +185,7 @@ class NodePeers:
 
     @property
     def pba(self) -> Pba | None:
+        """The service that predicts and allocates link bandwidth, if it is running."""
         return self._dwcp.pba if self._dwcp is not None else None
 
     def serve_streams(self, service: str, handler: StreamHandler) -> None:

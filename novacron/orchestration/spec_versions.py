@@ -23,10 +23,9 @@ def serve_spec_version(peers: Peers) -> None:
 
 
 async def check_spec_supported(peers: Peers, node: Node, vm: Vm, what: str) -> None:
-    """Check that the release on *node* supports every setting that *vm* uses.
+    """Raise unless the release on *node* supports every setting that *vm* uses.
 
-    *what* is the error summary, such as "cannot migrate web". Raises VmUnavailableError,
-    NetworkError.
+    *what* is the summary of the VmUnavailableError. May also raise NetworkError.
     """
     if required_version(vm) == FIRST_SPEC_VERSION:
         return

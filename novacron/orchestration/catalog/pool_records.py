@@ -1,7 +1,4 @@
-"""Copies of VM records in their shared pool, which stay current without a quorum.
-
-Each node that has hosted a VM writes its own file, so nodes never overwrite each other.
-"""
+"""Copies of VM records in their shared pool, a file per node; current without a quorum."""
 
 from __future__ import annotations
 
@@ -49,6 +46,7 @@ class PoolRecords:
         self._written: dict[str, _WriteMarker] = {}
 
     async def open(self) -> None:
+        """Load from the database which VM records this node has written to pools."""
         written, _ = await load_records(self._records, KIND, _WriteMarker, "pool record")
         self._written = {one.id: one for one in written}
 

@@ -57,6 +57,7 @@ class VmRecord(SharedRecord):
 
     @property
     def fails_over(self) -> bool:
+        """Whether the VM restarts on another node when its node is lost."""
         return self.spec.get("on_node_loss") == "restart"
 
     @property

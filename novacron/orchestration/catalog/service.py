@@ -151,9 +151,8 @@ class Catalog:
             pool_stamps={pool.name: self._pools.stamp(pool) for pool in shared},
         )
 
-    # --- Following changes -------------------------------------------------------------------------
-
     async def run(self) -> None:
+        """Keep the records of this node's VMs current in the cluster state and shared pools."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(keep_running, "track VM changes", self._follow_events)
             nursery.start_soon(keep_running, "save VM records in pools", self._pool_write_loop)
@@ -276,8 +275,6 @@ class Catalog:
         self._pool_errors.pop(id, None)
         return True
 
-    # --- Shared pools ------------------------------------------------------------------------------
-
     async def _on_volumes_changed(self, id: str) -> None:
         """Update the pool's record, so that it names a new volume before the guest writes to it."""
         with trio.move_on_after(POOL_WRITE_SECONDS, shield=True):
@@ -335,8 +332,6 @@ class Catalog:
             log.warning("VM restored from a newer record in its pool", extra={"vm": vm.name})
         return True
 
-    # --- VMs that are not here ---------------------------------------------------------------------
-
     async def _release(self, id: str) -> None:
         """Update the records of a departed VM; delete them only if its disks were deleted."""
         if any(record.id == id for record in self._inventory.unreadable):
@@ -384,10 +379,7 @@ class Catalog:
     async def _inspect_pool(
         self, id: str, pool: str, *, handed_over: bool
     ) -> tuple[bool, VmRecord | None]:
-        """Return whether *pool* has the VM's disks, and the newest record if it is another node's.
-
-        Also removes obsolete record files.
-        """
+        """Remove obsolete record files; return whether the disks exist, and a peer's newest record."""
         if all(one.name != pool for one in self._pools.all()):
             return True, None
         await self._pools.require_present([pool])

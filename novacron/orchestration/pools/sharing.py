@@ -55,10 +55,8 @@ class PoolSharing:
     async def probe(self, node: str, pool: str) -> tuple[str, ...]:
         """Return the pools of *node* that are the same storage as *pool*, using a probe file.
 
-        Raises:
-          PoolUnavailableError: the pool is unavailable on either node.
-          UnknownRequestError: the node runs a release without probes.
-          NetworkError: the node does not respond.
+        Raises PoolUnavailableError if either node's pool is unavailable, UnknownRequestError if the
+        node's release has no probes, and NetworkError if it does not respond.
         """
         async with probes.temporary_probe(self._pools, self._pools.get(pool)) as name:
             request = ProbeRequest(pool=pool, probe=name)
