@@ -28,6 +28,7 @@ class Finding(Record):
 
 
 def ok(summary: str) -> Finding:
+    """Build the finding for a check that passed."""
     return Finding("ok", "", summary)
 
 

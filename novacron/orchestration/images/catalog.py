@@ -96,6 +96,7 @@ class ImageCatalog:
         return self.collections
 
     def view(self, collection: Collection[T]) -> Mapping[str, T]:
+        """Return the local replica of a cluster state collection; empty until it is running."""
         return {} if self.collections is None else self.collections.view(collection)
 
     def mark_outdated(self, *hashes: str) -> None:
@@ -114,8 +115,6 @@ class ImageCatalog:
         await self._outdated_added.wait()
         hashes, self._outdated, self._outdated_added = self._outdated, set(), trio.Event()
         return hashes
-
-    # --- Nodes and pools -------------------------------------------------------------------------
 
     def members(self) -> set[str]:
         """Return the ids of all cluster members, whether up or down."""
@@ -148,8 +147,6 @@ class ImageCatalog:
     def _shared_by_name(self, name: str) -> Pool | None:
         return next((pool for pool in self._pools.all() if pool.name == name and pool.shared), None)
 
-    # --- Copies ----------------------------------------------------------------------------------
-
     def file(self, image: Image) -> ImageFile | None:
         content = self.view(IMAGES).get(image.sha256)
         return content.files.get(image.id) if content else None
@@ -158,6 +155,7 @@ class ImageCatalog:
         return self.held_until.get(image.id, float("-inf")) > trio.current_time()
 
     def neighbours(self) -> Sequence[Neighbour]:
+        """Return the other nodes as last seen, with their host reports."""
         return self._neighbours.cached() if self._neighbours else ()
 
     async def query_hosts(self) -> Listed:
@@ -208,8 +206,6 @@ class ImageCatalog:
                         copy = Copy(file.image, Node(id, name), file.importer, bool(file.pool_id))
                         found.setdefault((file.image.id, id), copy)
         return list(found.values())
-
-    # --- Changes ---------------------------------------------------------------------------------
 
     async def read(self, sha256: str) -> ImageContent:
         """Read the current record of an image from the cluster state. Raises StateError."""

@@ -181,8 +181,6 @@ class ImageDeletion:
                 nursery.start_soon(ask, node)
         return responses
 
-    # --- Nodes of an older release -----------------------------------------------------------------
-
     async def _users_on_old_node(
         self, node: Node, copies: Sequence[Copy], found: SurveyResult, principal: Principal
     ) -> list[ImageUser]:
@@ -213,8 +211,6 @@ class ImageDeletion:
         with contextlib.suppress(VmNotFoundError):
             request = OfImage(image=copy.image.id)
             await self._forwarder.forward(copy.node, "image.delete", request, principal)
-
-    # --- For the deleting node ---------------------------------------------------------------------
 
     async def _hold(self, node: str, request: ImagesRequest) -> UsersResponse:
         images = [self._inventory.images.get(image.id, image) for image in request.images]

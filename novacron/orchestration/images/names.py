@@ -46,6 +46,7 @@ class ClusterImageNames:
         self._catalog = catalog
 
     def check(self, name: str, pool: str) -> None:
+        """Raise VmConflictError if an image imported on this node has this name."""
         for image in self._inventory.images.values():
             if image.name.lower() == name.lower() and not self._is_adopted(image, pool):
                 raise _local_name_error(image)
@@ -79,6 +80,7 @@ class ClusterImageNames:
 
     @contextlib.asynccontextmanager
     async def claimed(self, image: Image, *, exact: bool) -> AsyncIterator[Image]:
+        """Reserve the image's name cluster-wide while the block stores the image."""
         collections = await self._catalog.connected()
         listed = await self._catalog.query_hosts()
         try:

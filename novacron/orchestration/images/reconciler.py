@@ -58,6 +58,7 @@ class ImageReconciler:
         self._adopting = trio.Lock()
 
     async def run(self, collections: Collections) -> None:
+        """Reconcile each image whose cluster record changes, retrying until there is a quorum."""
         catalog = self._catalog
         collections.subscribe(IMAGES, catalog.mark_outdated)
         collections.subscribe_reload(catalog.mark_all_outdated)
@@ -124,8 +125,6 @@ class ImageReconciler:
                     users += await self._release(file)
             return users
 
-    # --- Publishing ------------------------------------------------------------------------------
-
     def _register(self, sha256: str, files: dict[str, ImageFile]) -> None:
         own = self._catalog.own
         for image in self._inventory.images.values():
@@ -157,8 +156,6 @@ class ImageReconciler:
                 files[id] = file.changed(nodes=nodes)
             else:
                 del files[id]
-
-    # --- Shared pools ----------------------------------------------------------------------------
 
     async def use_in_place(self, sha256: str, id: str) -> None:
         """Adopt another node's image without copying it, if this node shares its pool."""
@@ -201,8 +198,6 @@ class ImageReconciler:
                 await self._pools.refresh(pool)
         found = self._catalog.shared_pool(pool_id)
         return None if found is None or self._pools.absence_error([found.name]) else found
-
-    # --- Deleting --------------------------------------------------------------------------------
 
     async def _release(self, file: ImageFile) -> list[str]:
         own, id, sha256 = self._catalog.own.id, file.image.id, file.image.sha256

@@ -47,6 +47,7 @@ class ClusterImages:
         )
 
     async def run(self, state: State | None) -> None:
+        """Keep this node's images and their uses synchronised with the cluster state."""
         if state is None:
             return
         collections = await self.catalog.connect(state)

@@ -120,8 +120,6 @@ class ImageUses:
         own = self._catalog.own
         return ImageUse(user=user, node=own.id, node_name=own.name, images=images)
 
-    # --- Publishing ------------------------------------------------------------------------------
-
     def start(self, collections: Collections) -> None:
         collections.subscribe(IMAGE_USES, self._record_changed)
         collections.subscribe_reload(self.publish_all)
