@@ -21,12 +21,9 @@ class Placed(Record):
 
     need: Need
     host: int
-    """Its index in :attr:`Fleet.hosts`."""
 
 
 class Step(Record):
-    """One migration of a rebalance."""
-
     placed: Placed
     to: int
     gain: float

@@ -92,10 +92,7 @@ class TrialVm:
                     await self.remove_leftovers()
 
     async def remove_leftovers(self) -> None:
-        """Kill the test VM and delete its files; cheap if there is nothing to remove.
-
-        Raises VmError if the launcher is unreachable; the files stay, so that a later run retries.
-        """
+        """Kill the test VM and delete its files. Raises VmError; the files then stay for a retry."""
         if await trio.Path(self._run_directory).exists():
             await self._kill_qemu()
         driver = driver_for(self._pools, LOCAL)

@@ -63,6 +63,7 @@ class FaultMetrics:
         self._fence = fence
 
     async def run(self) -> None:
+        """Keep the gauges for VM faults, replicas and pool space up to date."""
         async with trio.open_nursery() as nursery:
             for pool in self._pools.all():
                 nursery.start_soon(self._poll_pool_space, pool)

@@ -10,7 +10,6 @@ import msgpack  # type: ignore[import-untyped]
 from novacron.component import JsonObject
 
 HOST = "host"
-"""The subject key for the host, as opposed to a VM id."""
 FIGURES = ("cpu_percent", "memory_bytes", "read_bps", "written_bps", "received_bps", "sent_bps")
 SPANS = {"hour": (30, 120), "day": (300, 288)}
 """Seconds per step, and the number of steps: 10 KB per VM."""
@@ -26,9 +25,7 @@ class _Series:
     def __init__(self, means: array[float], last: int = 0, samples: int = 0) -> None:
         self.means = means
         self.last = last
-        """Number of the newest step since the epoch."""
         self.samples = samples
-        """The number of samples in the newest step."""
 
     def add(self, step: int, value: float) -> None:
         if step != self.last:

@@ -24,7 +24,6 @@ from novacron.vm.qemu.guest import HEARTBEAT_TIMEOUT_SECONDS, Guest
 log = logging.getLogger("novacron.orchestration")
 
 SAMPLE_INTERVAL_SECONDS = 15.0
-"""Matches the usual Prometheus scrape interval."""
 SAMPLES_PER_SAVE = 40
 
 _running = observe.Gauge("novacron_vm_running", "VMs running on this node.")
@@ -71,7 +70,7 @@ class Usage:
         self._unsaved = False
         self._power = power
         self._last: dict[tuple[str, str], tuple[float, float]] = {}
-        """The last sample of each total, and when it was taken."""
+        """By key and counter: the last sample and its time."""
         self._before_resets: dict[tuple[str, str], float] = {}
         """The sum of the values that each total had reached before its resets."""
         self._shown: set[str] = set()
@@ -79,6 +78,7 @@ class Usage:
         self._using_file = trio.Lock()
 
     async def run(self) -> None:
+        """Sample the usage of the host and its VMs forever, saving the history periodically."""
         await self._load()
         for number in itertools.count(1):
             await self.sample_vms()
@@ -127,8 +127,6 @@ class Usage:
         except OSError as exc:
             log.warning("cannot save the usage history to %s: %s", self._file, exc)
 
-    # --- Migrations --------------------------------------------------------------------------------
-
     async def export_history(self, id: str) -> bytes:
         """Serialise one VM's usage history, for :meth:`import_history` on another node."""
         await self._load()
@@ -166,8 +164,6 @@ class Usage:
             self._last.setdefault(
                 (_run_key(guest), what), (total, trio.current_time() - age_seconds)
             )
-
-    # --- Sampling ----------------------------------------------------------------------------------
 
     async def _sample_host(self) -> None:
         # Where /proc hides the disks, psutil raises a kind of RuntimeError.
