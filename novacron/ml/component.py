@@ -40,12 +40,15 @@ class Ml(Announcer):
         self._engine: Engine | None = None
 
     async def initialize(self, nursery: trio.Nursery) -> None:
+        """Start the background task, which waits until the node is READY."""
         nursery.start_soon(self._run)
 
     async def announce(self) -> None:
+        """Let the ML engine start, now that the node is READY."""
         self._ready.set()
 
     async def engine(self) -> Engine:
+        """Return the ML engine, creating it on first use."""
         async with self._opening:
             if self._engine is None:
                 engine = await trio.to_thread.run_sync(self._create_engine)

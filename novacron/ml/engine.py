@@ -40,6 +40,7 @@ class Engine:
         self._activated_at = self._evaluated_at = -inf
 
     async def open(self) -> None:
+        """Select the active version of each model."""
         for served in self.models:
             await served.open()
 
@@ -49,9 +50,8 @@ class Engine:
     def describe_problems(self) -> str:
         return "; ".join(served.trouble for served in self.models if served.trouble)
 
-    # --- Bandwidth ---------------------------------------------------------------------------------
-
     async def run(self) -> None:
+        """Load the bandwidth model once it is needed, and monitor it for drift."""
         if self._dwcp is None:
             return
         pba, served = self._dwcp.pba, self._bandwidth
@@ -75,8 +75,6 @@ class Engine:
         if self._dwcp is not None:
             await self._dwcp.pba.set_model(self._bandwidth.model)
 
-    # --- Lifetimes ---------------------------------------------------------------------------------
-
     async def lifetimes(self, lives: OwnLives) -> Curves | None:
         """Return the lifetime curves for placement, or None if they are missing or have drifted."""
         served = self._lifetimes
@@ -92,8 +90,6 @@ class Engine:
 
     async def _schedule_evaluation(self) -> None:
         self._evaluated_at = -inf
-
-    # --- Training ----------------------------------------------------------------------------------
 
     async def train(
         self,

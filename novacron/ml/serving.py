@@ -86,8 +86,6 @@ class ServedModel:
     def trouble(self) -> str:
         return self._drift or self._damage
 
-    # --- Choosing ----------------------------------------------------------------------------------
-
     async def open(self) -> None:
         """Select the active version by digest alone, so that numpy is not imported yet."""
         try:
@@ -171,8 +169,6 @@ class ServedModel:
             )
         return version
 
-    # --- Drift -------------------------------------------------------------------------------------
-
     async def check_drift(self, quality: Quality, min_samples: int) -> None:
         """Disable or re-enable the model based on its *quality*, given enough samples."""
         self.quality = quality
@@ -201,8 +197,6 @@ class ServedModel:
                 gauge.remove(self.name)
             else:
                 gauge.set(value, self.name)
-
-    # --- Showing -----------------------------------------------------------------------------------
 
     async def view(self, version: str | None = None) -> JsonObject:
         """Describe the model with all versions, or only *version*. Raises ModelNotFoundError."""

@@ -89,6 +89,7 @@ def _write_json_line(**words: Any) -> None:
 
 
 def main() -> None:
+    """Read a training job from standard input, train, and write the result as JSON lines."""
     # If the node is killed, the next write to it ends this process.
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     with contextlib.suppress(PermissionError):  # A system call filter may forbid it.

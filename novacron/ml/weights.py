@@ -14,6 +14,7 @@ _CLASSES: dict[str, type[Model | Curves]] = {"bandwidth": Model, "lifetimes": Cu
 
 
 def pack(model: Model | Curves) -> bytes:
+    """Serialise a model's weights as a compressed ``.npz`` archive."""
     file = io.BytesIO()
     arrays: dict[str, Any] = dict(model.arrays())
     numpy.savez_compressed(file, **arrays)

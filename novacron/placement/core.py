@@ -111,8 +111,6 @@ class Fleet:
     def _column(self, values: Iterable[float]) -> Column:
         return numpy.fromiter(values, float, len(self.hosts))
 
-    # --- Choosing ----------------------------------------------------------------------------------
-
     def choose(self, need: Need) -> int | None:
         """Return the index of the best host for a VM, or None if none fits."""
         left = self._fitting_hosts(need)
@@ -257,8 +255,6 @@ class Fleet:
             for host in self.hosts
         )
 
-    # --- One host --------------------------------------------------------------------------------------
-
     def index(self, id: str) -> int:
         return next(index for index, host in enumerate(self.hosts) if host.id == id)
 
@@ -271,8 +267,6 @@ class Fleet:
 
     def violates_anti_affinity(self, need: Need, index: int) -> bool:
         return index in self._anti_affinity_conflicts(need)
-
-    # --- Accounting ----- --------------------------------------------------------------------------
 
     def add_vm(self, need: Need, index: int) -> None:
         """Account for a VM on the host with this index."""

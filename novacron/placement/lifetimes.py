@@ -85,6 +85,7 @@ class Curves:
         return cls(arrays["hazards"].astype(float))
 
     def arrays(self) -> dict[str, Array]:
+        """Return the curves as named arrays for storage."""
         return {"hazards": self._hazards.astype(numpy.float32)}
 
     def check(self) -> None:
