@@ -14,8 +14,7 @@ from novacron import documents
 from novacron.data_directory import DataDirectory
 from novacron.security.storage import read_document, write_document
 
-MIN_STEP_SECONDS = 30.0
-"""Smaller steps are treated as normal NTP adjustment."""
+MIN_STEP_SECONDS = 30.0  # smaller steps are treated as normal NTP adjustment
 
 
 class ClockRecord:
@@ -25,14 +24,12 @@ class ClockRecord:
         self.path = directory.secrets / "clock.json"
         self._directory = directory
         self._now = now
-        self.newest = 0.0
-        """Seconds since the epoch; 0 before anything was seen."""
+        self.newest = 0.0  # seconds since the epoch; 0 before anything was seen
 
     def load(self) -> str | None:
         """Load the latest time seen by earlier boots; return a warning if the file is corrupt.
 
-        Raises:
-          StorageFailedError: The file cannot be read.
+        Raises StorageFailedError if the file cannot be read.
         """
         try:
             if (body := read_document(self.path)) is not None:

@@ -56,8 +56,7 @@ MAINTENANCE_INTERVAL_SECONDS = 3600.0
 """Renewal windows span days, and an hour keeps the clock record fresh enough."""
 FILE_POLL_INTERVAL_SECONDS = 60.0
 """How often to ``stat`` the certificate to detect an external replacement."""
-STEP_REPORT_SECONDS = 3600.0
-"""How long status, health and metrics show a step of the clock."""
+STEP_REPORT_SECONDS = 3600.0  # how long status, health and metrics show a clock step
 
 _STALE_TEMP_FILE_SECONDS = 3600.0
 
@@ -137,9 +136,9 @@ class Security(ObservableComponent, ReloadableComponent):
         """Open the keyring, certificates, tokens and audit log, and start maintenance.
 
         Raises:
-          SecretReferenceError, KeyringError, KeyModuleError, KeyModuleUnavailableError: Unusable
-          keys.
-          CertificateError, ClockSetBackError: Unusable certificates.
+          SecretReferenceError, KeyringError, KeyModuleError: The keys are unusable.
+          KeyModuleUnavailableError: The HSM does not respond.
+          CertificateError, ClockSetBackError: The certificates are unusable.
           StorageFailedError: A disk error occurred.
         """
         node_id = str(self._identity.node_id)
@@ -162,6 +161,7 @@ class Security(ObservableComponent, ReloadableComponent):
 
     @cached_property
     def join_tokens(self) -> JoinTokens:
+        """The store of this node's join tokens, created on first use."""
         from novacron.security.pki.join_tokens import JoinTokens  # not needed during boot
 
         return JoinTokens(self._directory, now=self.now)
@@ -239,6 +239,7 @@ class Security(ObservableComponent, ReloadableComponent):
             self._boot_recorded.set()
 
     async def _maintenance_loop(self, path: Path) -> None:
+        """Run maintenance hourly, after a failure, and when the certificate at *path* changes."""
         seen = documents.file_stamp(path)
         with self._maintenance_scope:
             async with self._lock:
@@ -439,6 +440,7 @@ class Security(ObservableComponent, ReloadableComponent):
             self._warn([warning])
 
     async def health_check(self, depth: HealthDepth) -> Health:
+        """Report degraded if the certificate is invalid, or the audit log or maintenance fails."""
         if not self._opened:
             return Health(HealthState.UNKNOWN, "not started")
         self._check_clock()
@@ -461,6 +463,7 @@ class Security(ObservableComponent, ReloadableComponent):
         return Health(HealthState.HEALTHY, self._active_warnings.get("step", ""))
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the status of the certificate, the data keys and the audit log."""
         if not self._opened:
             return {}
         keys = self.keyring.status()
@@ -472,6 +475,7 @@ class Security(ObservableComponent, ReloadableComponent):
         }
 
     async def shutdown(self) -> None:
+        """Stop maintenance, audit the node's stop, and close the keys and the audit log."""
         opened, self._opened = self._opened, False
         if opened:
             # Make sure that the start is recorded before the stop.
@@ -509,10 +513,7 @@ def _master_key_stamp(settings: SecuritySettings) -> documents.Stamp | None:
 
 
 def _disable_core_dumps() -> None:
-    """Disable core dumps, which would contain keys.
-
-    The soft limit suffices: systemd-coredump honours it, as the kernel does.
-    """
+    """Disable core dumps, which would contain keys; systemd-coredump honours the soft limit too."""
     _, hard = resource.getrlimit(resource.RLIMIT_CORE)
     with contextlib.suppress(OSError, ValueError):
         resource.setrlimit(resource.RLIMIT_CORE, (0, hard))

@@ -5,8 +5,8 @@ Records go to ``audit/audit-<first sequence number>.jsonl``, rotated by size; th
 act afterwards. Appends that arrive during a write are batched into the next one.
 
 The chain detects tampering by anyone who cannot rewrite the whole log. A rewrite by root is
-detected only against a hash stored elsewhere: ``novacron.cluster.anchoring.checkpointer`` stores it in the
-shared database, and ``novacron audit verify`` prints it.
+detected only against a hash stored elsewhere: ``novacron.cluster.anchoring.checkpointer`` stores it
+in the shared database, and ``novacron audit verify`` prints it.
 """
 
 from __future__ import annotations
@@ -41,8 +41,7 @@ if TYPE_CHECKING:
 
     from novacron.config.schema import SecuritySettings
 
-MAX_PENDING_RECORDS = 10_000
-"""At about 70 µs per record, this is 0.7 s of disk writes."""
+MAX_PENDING_RECORDS = 10_000  # at about 70 µs per record, 0.7 s of disk writes
 
 _LOG = logging.getLogger("novacron.security")
 _RECORDS = Counter("novacron_audit_records_total", "Records written to the audit log.")
@@ -108,10 +107,7 @@ class AuditLog:
         """Open the audit log, repair crash damage, and return any warnings.
 
         A tampered log is preserved as evidence and continued in a new file whose first record
-        reports it.
-
-        Raises:
-          StorageFailedError: A disk error occurred and ``audit_on_failure`` is ``stop``.
+        reports it. Raises StorageFailedError on a disk error if ``audit_on_failure`` is ``stop``.
         """
         try:
             with file_lock(self._lock_path):
@@ -123,12 +119,11 @@ class AuditLog:
             return [f"Cannot write the audit log ({failure}); continuing without it."]
 
     def close_blocking(self) -> None:
+        """Close the current log file; the next append reopens the log."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
         self._position = None
-
-    # --- Append ---------------------------------------------------------------------------------
 
     async def append(
         self,
@@ -206,19 +201,14 @@ class AuditLog:
     ) -> None:
         """Record an access denial, or only count it if the denial budget is exhausted.
 
-        Raises:
-          AuditUnavailableError: As for :meth:`append`. The request is still denied.
+        Raises AuditUnavailableError like :meth:`append`; the request is still denied.
         """
         await self.flush_denials()
         if self._denials.admit(source, time.monotonic()):
             await self.append(action, actor, target, "denied", source, details)
 
     async def flush_denials(self) -> None:
-        """Write the summary of suppressed denials if it is due.
-
-        Raises:
-          AuditUnavailableError: As for :meth:`append`. The count is carried over.
-        """
+        """Write the summary of suppressed denials if due; if that raises, carry the count over."""
         now = time.monotonic()
         if not self._denials.is_summary_due(now):
             return
@@ -259,6 +249,7 @@ class AuditLog:
             self._prune()
 
     def status(self) -> dict[str, Any]:
+        """Return the last record's number and hash, any write failure, and the lost count."""
         position = self._position
         return {
             "last_seq": position.seq if position else None,
@@ -299,8 +290,6 @@ class AuditLog:
                 remedy="free space on the disk or repair it; until then changes are refused (audit_on_failure: continue allows them); see the runbook audit-broken",
                 key="security.audit_on_failure",
             ) from error
-
-    # --- The file -------------------------------------------------------------------------------
 
     def _write(self, batch: list[_PendingRecord]) -> None:
         """Write a batch of records, setting ``written`` or ``error`` on each instead of raising."""
@@ -433,6 +422,7 @@ class AuditLog:
     def _record_failure(
         self, exc: OSError | StorageFailedError | LockedError, records: int
     ) -> StorageFailedError:
+        """Close the log, note a write failure that affects *records* records, and return it."""
         self.close_blocking()
         failure = (
             exc

@@ -15,8 +15,7 @@ from novacron.security.audit.export import Selection
 from novacron.security.audit.files import audit_files, first_seq
 from novacron.security.audit.record import parse
 
-MAX_SCANNED_RECORDS = 50_000
-"""Records scanned per page, however few match."""
+MAX_SCANNED_RECORDS = 50_000  # per page, however few match
 MAX_PAGE_BYTES = 1024 * 1024
 """A page ends with the record that reaches this size."""
 BLOCK_BYTES = 256 * 1024

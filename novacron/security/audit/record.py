@@ -15,8 +15,7 @@ from typing import Any
 from novacron.documents import canonical_json
 from novacron.errors import LocalProtocolError, SecurityError
 
-GENESIS = "0" * 64
-"""``prev`` of the first record."""
+GENESIS = "0" * 64  # ``prev`` of the first record
 MAX_LINE_BYTES = 128 * 1024
 """Bounds how much of a file's end is read to find its last record."""
 _MAX_FIELD_LENGTH = 1024
@@ -94,12 +93,8 @@ def seal(entry: Entry, seq: int, prev: str) -> tuple[bytes, str]:
     return canonical_json({**record, "hash": hash}) + b"\n", hash
 
 
-def parse(line: bytes) -> dict[str, Any]:
-    """Parse an audit log line (without its newline) and verify its hash.
-
-    Raises:
-      ValueError: The line is not exactly what :func:`seal` writes.
-    """
+def parse(line: bytes) -> dict[str, Any]:  # *line* has no newline
+    """Parse an audit log line; raise ValueError unless it is exactly what :func:`seal` writes."""
     try:
         record = json.loads(line)
     except (ValueError, RecursionError):

@@ -24,14 +24,11 @@ Events = list[tuple[str, dict[str, Any]]]
 class AuditPosition(Record):
     """The end of the log, where the next record goes."""
 
-    path: Path | None
-    """The last file; None when there is none."""
+    path: Path | None  # the last file, if any
     size: int
-    seq: int
-    """The sequence number of the last record; 0 if there is none."""
+    seq: int  # of the last record; 0 if there is none
     hash: str
-    generation: int
-    """The generation of the head's last slot."""
+    generation: int  # of the head's last slot
     fresh: bool = False
     """Whether the next record must start a new file, to leave the last one untouched."""
 

@@ -30,6 +30,7 @@ class ExpiredFile(Record):
     last_hash: str
 
     def document(self) -> dict[str, Any]:
+        """Return the file's name, sequence range and last hash for an ``audit.pruned`` record."""
         return {
             "file": self.path.name,
             "first_seq": first_seq(self.path),
@@ -43,12 +44,8 @@ def find_expired(
 ) -> tuple[list[ExpiredFile], str]:
     """Return the expired log files, oldest first, and the fault that blocks pruning, if any.
 
-    Args:
-      keep_files: The maximum number of files, including the current one; 0 for no limit.
-      keep_seconds: The maximum age of a file's last record; 0 for no limit.
-
-    Raises:
-      OSError: A file cannot be read.
+    *keep_files* limits the number of files, including the current one, and *keep_seconds* the age
+    of a file's last record; 0 means no limit. Raises OSError if a file cannot be read.
     """
     files = audit_files(directory)
     old: list[ExpiredFile] = []

@@ -26,8 +26,7 @@ class Problem(Record):
     """A problem found while verifying the audit log."""
 
     file: str
-    line: int
-    """1-based; 0 for the whole file."""
+    line: int  # 1-based; 0 for the whole file
     seq: int | None
     text: str
 
@@ -36,6 +35,7 @@ class Problem(Record):
         return f"{place}: {self.text}"
 
     def document(self) -> dict[str, Any]:
+        """Return the problem as a JSON-serializable dict."""
         return {"file": self.file, "line": self.line, "seq": self.seq, "problem": self.text}
 
 
@@ -56,6 +56,7 @@ class Verification:
 
     @property
     def ok(self) -> bool:
+        """Whether the verification found no problems."""
         return not self.problems
 
     def add(self, file: str, line: int, seq: int | None, text: str) -> None:
@@ -63,6 +64,7 @@ class Verification:
             self.problems.append(Problem(file, line, seq, text))
 
     def document(self) -> dict[str, Any]:
+        """Return the verification result as a JSON-serializable dict."""
         problems = [problem.document() for problem in self.problems]
         return {"ok": self.ok, **vars(self), "problems": problems}
 
