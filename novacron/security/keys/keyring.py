@@ -136,8 +136,6 @@ class Keyring(StoredKeyring):
             for path in (self._directory.pki / "ca.key", self._directory.secrets / "tokens.json")
         )
 
-    # --- Use ------------------------------------------------------------------------------------
-
     def encrypt(self, plaintext: bytes, context: bytes) -> bytes:
         """Encrypt *plaintext*, bound to *context*, with the active data key.
 
@@ -165,8 +163,7 @@ class Keyring(StoredKeyring):
     def decrypt(self, ciphertext: bytes, context: bytes) -> bytes:
         """Decrypt a ciphertext from :meth:`encrypt` with the same *context*.
 
-        Raises:
-          KeyringError: The ciphertext is malformed, modified, or from another context or keyring.
+        Raises KeyringError if it is malformed, modified, or from another context or keyring.
         """
         from cryptography.exceptions import InvalidTag
 
@@ -220,8 +217,6 @@ class Keyring(StoredKeyring):
                 ) from None
         return key.cipher
 
-    # --- Rotation -------------------------------------------------------------------------------
-
     def is_rotation_due(self) -> bool:
         """Return whether the active data key has reached its age or message limit."""
         key = self._view.active
@@ -239,6 +234,7 @@ class Keyring(StoredKeyring):
             return id
 
     def rotate_if_due(self) -> str | None:
+        """Rotate the data key if it has reached its age or message limit; return the new id."""
         with self._mutex:
             self._refresh()
             return self.rotate() if self.is_rotation_due() else None
@@ -266,8 +262,6 @@ class Keyring(StoredKeyring):
             ],
         }
 
-    # --- Data keys -------------------------------------------------------------------------------
-
     def _add_key(self) -> str:
         id = secrets.token_hex(8)
         key = DataKey(id, self._now(), b"", 0)
@@ -278,6 +272,7 @@ class Keyring(StoredKeyring):
         return id
 
     def _reserve_messages(self) -> None:
+        """Durably reserve another block of encryptions, rotating the data key if it is used up."""
         with self._exclusive():
             self._prepare_update()
             if self._keys[self._active].reserved + MESSAGES_PER_BLOCK > MAX_MESSAGES_PER_KEY:

@@ -50,6 +50,7 @@ class DataKey:
         return key
 
     def document(self) -> dict[str, Any]:
+        """Return the wrapped key and its metadata as an entry of the keyring file."""
         return {
             "id": self.id,
             "created": documents.format_time(self.created),
@@ -59,7 +60,7 @@ class DataKey:
 
 
 class KeyringContent:
-    """The parsed keyring file, untrusted until :meth:`is_authentic` succeeds."""
+    """The parsed keyring file, untrusted until :meth:`has_valid_mac` succeeds."""
 
     __slots__ = ("active", "check", "keys", "mac", "signed", "slots")
 
@@ -94,11 +95,9 @@ class KeyringContent:
 
 
 def read(path: Path) -> KeyringContent:
-    """Read and parse the keyring file.
+    """Read and parse the keyring file, without changing it.
 
-    Raises:
-      KeyringError: The file is corrupt; it is left unchanged.
-      StorageFailedError: The file cannot be read.
+    Raises KeyringError if it is corrupt, and StorageFailedError if it cannot be read.
     """
     with disk_errors("read", path):
         data = path.read_bytes()

@@ -30,8 +30,7 @@ class ModuleOptions(Record):
     """PKCS#11 module options, from the ``security.pkcs11_*`` settings."""
 
     module: str | None = None
-    pin: str | None = None
-    """A secret reference to the PIN."""
+    pin: str | None = None  # a secret reference
     timeout_seconds: float = 10.0
     rejected_pins_path: Path | None = None
     """The file that records which tokens rejected which PIN."""
@@ -61,8 +60,7 @@ class MasterKey(ABC):
     def seal(self, ring: RingKey) -> Slot:
         """Seal the ring key into a new key slot.
 
-        Raises:
-          KeyModuleError, KeyModuleUnavailableError: The HSM cannot be used.
+        Raises KeyModuleError or KeyModuleUnavailableError if the HSM cannot be used.
         """
 
     @abstractmethod
@@ -95,6 +93,7 @@ class LocalMasterKey(MasterKey):
         self._check = derive(key, b"novacron master check v2").hex()
 
     def seal(self, ring: RingKey) -> Slot:
+        """Encrypt and authenticate the ring key with this master key, and return the key slot."""
         nonce = os.urandom(_NONCE_BYTES)
         masked = self._xor_keystream(nonce, ring.key)
         return {
@@ -105,6 +104,7 @@ class LocalMasterKey(MasterKey):
         }
 
     def unseal(self, slots: Sequence[Slot]) -> tuple[int, RingKey] | None:
+        """Find this master key's slot; return its index and the decrypted ring key, or None."""
         for index, slot in enumerate(slots):
             if slot.get("kind") != self.kind or slot.get("check") != self._check:
                 continue
@@ -120,6 +120,7 @@ class LocalMasterKey(MasterKey):
         return None
 
     def legacy_ring_key(self) -> RingKey:
+        """Return the master key as a ring key, which is how a version 1 keyring used it."""
         return self._legacy
 
     def _xor_keystream(self, nonce: bytes, data: bytes) -> bytes:

@@ -74,6 +74,7 @@ class KeyReference:
             )
 
     def open(self) -> MasterKey:
+        """Load the master key that the reference names, or return a handle to it in the HSM."""
         if self.module is not None:
             from novacron.security.keys.pkcs11 import ModuleMasterKey
 
@@ -141,8 +142,7 @@ class MasterKeySource:
         self.owned = reference == "file:"
         """Whether the node creates and rotates the key itself."""
         self.path: Path = directory.secrets / "master.key"
-        self.next_path = directory.secrets / "master.key.next"
-        """The pending key of a rotation."""
+        self.next_path = directory.secrets / "master.key.next"  # the pending key of a rotation
         self.reference = f"file:{self.path}" if self.owned else reference
 
     def read(self) -> MasterKey:

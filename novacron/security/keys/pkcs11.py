@@ -98,8 +98,6 @@ class KeyModule:
         (made,) = self._request([{"do": "generate"}], write=True)
         return dict(made)
 
-    # --- One request ----------------------------------------------------------------------------
-
     def _request(self, operations: Sequence[Operation], *, write: bool = False) -> list[Any]:
         options, uri = self._options, self.uri
         module = uri.module_path or options.module
@@ -168,8 +166,6 @@ class KeyModule:
         except ValueError:
             last_line = mask(errors.decode("utf-8", "replace").strip().rpartition("\n")[2])
             return {"failed": "crash", "status": process.returncode, "detail": last_line}
-
-    # --- The PIN --------------------------------------------------------------------------------
 
     def _read_pin(self) -> str | None:
         reference = self.uri.pin_source or self._options.pin
@@ -252,6 +248,7 @@ class ModuleMasterKey(MasterKey):
         self._module = module
 
     def seal(self, ring: RingKey) -> Slot:
+        """Encrypt the ring key in the HSM, and return the key slot."""
         sealed = self._module.encrypt(ring.key, _CONTEXT)
         return {
             "kind": self.kind,
@@ -261,6 +258,7 @@ class ModuleMasterKey(MasterKey):
         }
 
     def unseal(self, slots: Sequence[Slot]) -> tuple[int, RingKey] | None:
+        """Have the HSM decrypt this key's slot; return its index and the ring key, or None."""
         mine = [
             index
             for index, slot in enumerate(slots)

@@ -25,6 +25,7 @@ class RequestError(Exception):
 
 
 def main() -> int:
+    """Read one PKCS#11 request from stdin, write the response to stdout, and exit."""
     # Modules may print to stdout, so reserve it for the response.
     response_fd = os.dup(1)
     os.dup2(2, 1)
@@ -216,6 +217,7 @@ def _decrypt(key: Any, sealed: bytes, context: str) -> str | None:
 
 
 def _aes_gcm(key: Any, encrypt: bool, nonce: bytes, data: bytes, context: str) -> bytes:
+    """Encrypt or decrypt *data* with AES-GCM under a key in the HSM."""
     from pkcs11 import GCMParams, Mechanism
 
     method = key.encrypt if encrypt else key.decrypt

@@ -55,11 +55,9 @@ class KeyUri(Record):
 
 
 def parse(reference: str) -> KeyUri:
-    """Parse a PKCS#11 URI.
+    """Parse a PKCS#11 URI, or raise SecretReferenceError without quoting attribute values.
 
-    Raises:
-      SecretReferenceError: The URI is invalid, names no key, or contains a PIN. The message never
-        includes attribute values.
+    A URI that names no key, or contains a PIN, is invalid.
     """
     if not reference.startswith(SCHEME) or len(reference) > _MAX_URI_LENGTH:
         _raise_invalid("the URI does not start with pkcs11:, or is too long")

@@ -74,11 +74,8 @@ def read_secret(
 ) -> bytes:
     """Resolve a secret reference, and redact the secret from logs. Blocks.
 
-    Args:
-      key: The configuration key that holds the reference, for messages.
-
-    Raises:
-      SecretReferenceError: The secret is missing or readable by other users.
+    *key* is the configuration key that holds the reference, for messages. Raises
+    SecretReferenceError if the secret is missing or readable by other users.
     """
     environ = os.environ if environ is None else environ
     scheme, _, name = reference.partition(":")
@@ -124,11 +121,7 @@ def read_secret(
 
 
 def secret_path(reference: str, *, key: str, environ: Mapping[str, str] | None = None) -> Path:
-    """Return the file path of a ``file:`` or ``credential:`` reference.
-
-    Raises:
-      SecretReferenceError: systemd passed no credentials, or the credential name is invalid.
-    """
+    """Return the path of a ``file:`` or ``credential:`` reference, or raise SecretReferenceError."""
     environ = os.environ if environ is None else environ
     scheme, _, name = reference.partition(":")
     if scheme == "file":

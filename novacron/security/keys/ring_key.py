@@ -40,6 +40,7 @@ class RingKey:
         return hmac.compare_digest(self.compute_mac(data), mac)
 
     def wrap(self, key: bytes, context: bytes) -> bytes:
+        """Encrypt a data key with AES-GCM under the ring key, bound to *context*."""
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
         nonce = os.urandom(12)
@@ -57,4 +58,5 @@ class RingKey:
 
 
 def derive(key: bytes, label: bytes) -> bytes:
+    """Derive a subkey from *key* as the HMAC-SHA-256 of *label*."""
     return hmac.new(key, label, hashlib.sha256).digest()
