@@ -11,8 +11,7 @@ from urllib.parse import urlencode
 from novacron.cli.client import NodeClient, ResourceMissingError
 from novacron.cli.output.tables import cell
 
-TIMEOUT_SECONDS = 20.0
-"""Covers a long poll on the node plus its wait for the other nodes."""
+TIMEOUT_SECONDS = 20.0  # Covers a long poll on the node plus its wait for the other nodes.
 
 
 def add_cluster_option(parser: argparse._ActionsContainer, rows: str) -> None:
@@ -26,10 +25,7 @@ def add_cluster_option(parser: argparse._ActionsContainer, rows: str) -> None:
 
 
 def read_cluster(client: NodeClient, subject: str, query: Mapping[str, Any]) -> Any:
-    """Send ``GET /cluster/SUBJECT`` and return the response; ``--node`` becomes a filter.
-
-    Raises ApiError as :meth:`NodeClient.get` does.
-    """
+    """Send ``GET /cluster/SUBJECT``, with ``--node`` as a filter; raise ApiError on failure."""
     asked = {**query, "node": client.node}
     given = {name: value for name, value in asked.items() if value not in (None, "")}
     node, client.node = client.node, ""
@@ -50,6 +46,7 @@ def read_cluster(client: NodeClient, subject: str, query: Mapping[str, Any]) -> 
 
 
 def warn(text: str) -> None:
+    """Print *text* to standard error, with unprintable characters escaped."""
     print(cell(text), file=sys.stderr)
 
 

@@ -19,11 +19,9 @@ if TYPE_CHECKING:
 
 SHELLS = ("bash", "zsh", "fish")
 
-_TIMEOUT_SECONDS = 0.7
-"""Short, because the user is waiting at the prompt."""
+_TIMEOUT_SECONDS = 0.7  # Short, because the user is waiting at the prompt.
 
-_FILES = frozenset(("FILE", "DIR", "PATH"))
-"""Metavars of the arguments that take a local file."""
+_FILES = frozenset(("FILE", "DIR", "PATH"))  # Metavars of the arguments that take a local file.
 
 _VMS, _IMAGES, _NODES = ("vms", "name"), ("images", "name"), ("nodes", "name")
 _NAME_SOURCES = {
@@ -51,6 +49,7 @@ _CREATE_COMMANDS = frozenset(("novacron vm create", "novacron vm import"))
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron completion`` command to the parser."""
     parser = subparsers.add_parser(
         "completion",
         help="Print a shell completion script",

@@ -25,6 +25,7 @@ _ADD = "novacron context add prod node-a:7400 --token-file prod.token --ca-file 
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron context`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "context",

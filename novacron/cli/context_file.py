@@ -17,8 +17,7 @@ from novacron.errors import ApiError, InvalidError
 from novacron.record import Record
 from novacron.text import decode
 
-LOCAL = "local"
-"""The built-in context for the node on this host."""
+LOCAL = "local"  # The built-in context for the node on this host.
 VARIABLE = "NOVACRON_CONTEXT"
 _NO_TOKEN = "the file does not contain a token"
 _LOCAL_VARIABLES = (FILE_VARIABLE, "NOVACRON_DATA_DIR", "NOVACRON_SYSTEM__DATA_DIR")
@@ -35,8 +34,7 @@ class Context(Record):
 
     address: str
     token_file: str
-    ca_file: str = ""
-    """Empty: the system's CAs."""
+    ca_file: str = ""  # Empty: the system's CAs.
     proxy: str = ""
     """A proxy URL, which may contain a password; ``env`` to use the environment; or empty."""
 
@@ -75,6 +73,7 @@ class Contexts:
             ) from exc
 
     def find(self, name: str) -> Context:
+        """Return the saved cluster connection called *name*, or raise ContextError."""
         if name not in self.known:
             raise ContextError(
                 f"context {name} not found",
@@ -84,6 +83,7 @@ class Contexts:
         return self.known[name]
 
     def save(self) -> None:
+        """Write the user's saved cluster connections to contexts.json."""
         known = {name: one._asdict() for name, one in sorted(self.known.items())}
         text = json.dumps({"current": self.current, "contexts": known}, indent=2)
         try:
@@ -115,10 +115,7 @@ def default_context() -> str:
 
 
 def check_local(args: argparse.Namespace) -> None:
-    """Reject ``--context`` for a host-only command; warn if a remote context is current.
-
-    Raises ContextError.
-    """
+    """Raise ContextError for ``--context`` on a host-only command; warn if a remote is current."""
     if (getattr(args, "context", None) or LOCAL) != LOCAL:
         raise ContextError(
             f"cannot run this command in context {args.context}",
@@ -137,8 +134,7 @@ def check_local(args: argparse.Namespace) -> None:
 def read_token(path: Path, *, required: bool) -> str | None:
     """Read the API token from *path*; return None if there is none and it is not *required*.
 
-    Raises:
-      NodeDeniedError: the file cannot be read.
+    Raises NodeDeniedError if the file cannot be read.
     """
     try:
         with rights.as_reader(path):

@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-MAX_TOKEN_BYTES = 16384
-"""How much of a file or of pasted input is searched for a token."""
+MAX_TOKEN_BYTES = 16384  # How much of a file or of pasted input is searched for a token.
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron join`` command to the parser."""
     parser = subparsers.add_parser(
         "join",
         help="Get a node certificate from a cluster's CA",
@@ -142,6 +142,7 @@ def join_warnings(outcome: Outcome) -> list[str]:
 
 
 def format_config_options(args: argparse.Namespace) -> str:
+    """Return the command's --config, --set and --data-dir options as shell words."""
     options = [("--config", file) for file in args.config]
     options += [("--set", f"{each.key}={each.value}") for each in args.settings]
     if args.data_dir:

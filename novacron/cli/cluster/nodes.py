@@ -21,6 +21,7 @@ _OPTIONAL_COLUMNS = ("address", "id", "version", "mode")
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron nodes`` command to the parser."""
     parser = add_node_action(
         subparsers,
         "nodes",

@@ -15,6 +15,7 @@ from novacron.cli.task_progress import Task, TaskRunner
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron rebalance`` command to the parser."""
     parser = add_node_action(
         subparsers,
         "rebalance",

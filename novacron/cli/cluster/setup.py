@@ -114,6 +114,7 @@ class LocalNode:
         return ""
 
     def choose_settings(self, host: str, token: AddressedToken | None = None) -> dict[str, Any]:
+        """Return the name, addresses and seeds that this node needs to be a cluster member."""
         from novacron.cluster.trust import host_settings
 
         port = self.configured.settings.network.port

@@ -26,6 +26,7 @@ _VM_FIELDS = ("id", "name", "node", "state", "why", "on_node_loss", "exposed", "
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron cluster`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "cluster",

@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 
 
 def register(actions: Subparsers) -> None:
-    """Add the ``node stop-guests`` subcommand."""
     add_action(
         actions,
         "stop-guests",

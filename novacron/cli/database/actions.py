@@ -88,9 +88,7 @@ def operations_of(node: StoredNode, engine: str | None = None) -> Operations:
 def cluster_ca_hashes(node: StoredNode) -> tuple[str, ...]:
     """Return the CA key hashes that identify the cluster: first, trusted, then former CAs.
 
-    Raises:
-      CertificateError: The CA certificate is missing or unreadable.
-      RootsError: The trust bundle is corrupt.
+    Raises CertificateError for an unreadable CA certificate, RootsError for a corrupt trust bundle.
     """
     from novacron.cli.security.certificate import read_certificate_file
     from novacron.security.pki import inspection, trust_bundle
@@ -118,7 +116,6 @@ def show_status(args: argparse.Namespace) -> int:
 
 
 def _print_status(found: dict[str, Any]) -> None:
-
     tables, backups = found.pop("tables"), found.pop("backups")
     shown = {name.replace("_", " "): value for name, value in found.items() if value is not None}
     if found["size"] is not None:
@@ -137,7 +134,6 @@ def _print_status(found: dict[str, Any]) -> None:
 
 
 def migrate_schema(args: argparse.Namespace) -> int:
-
     node = StoredNode(args, change=not args.dry_run)
     target = operations_of(node)
     pending = migrations_after(target.revision())
@@ -188,7 +184,6 @@ def _print_findings(place: str, done: Verification, *, as_document: bool) -> Non
 
 
 def _verify_backup(args: argparse.Namespace) -> int:
-
     busy_timeout = load_for_command(args).settings.database.busy_timeout
     try:
         source = _open_backup(Path(args.backup), busy_timeout)
@@ -217,7 +212,6 @@ def _open_backup(path: Path, busy_timeout: float) -> BackupFile | SqliteSnapshot
 
 
 def back_up(args: argparse.Namespace) -> int:
-
     node = StoredNode(args, change=True)
     source = operations_of(node)
     path = Path(args.file) if args.file else unused_name(source.backups, "novacron")
@@ -244,7 +238,6 @@ def back_up(args: argparse.Namespace) -> int:
 
 
 def restore_backup(args: argparse.Namespace) -> int:
-
     node = StoredNode(args, change=True)
     target = operations_of(node)
     busy_timeout = node.settings.database.busy_timeout
@@ -253,7 +246,6 @@ def restore_backup(args: argparse.Namespace) -> int:
 
 
 def copy_database(args: argparse.Namespace) -> int:
-
     kind, colon, name = args.source.partition(":")
     if kind != "sqlite" or not colon:
         raise ArgumentError(
@@ -311,7 +303,6 @@ def _replace_database(
 def _confirm(
     args: argparse.Namespace, target: Operations, there: ExistingContent, *, yes: bool
 ) -> None:
-
     words = _describe_existing(there)
     if not args.json or not yes:
         print(f"{target.place} will be replaced: {words}.", file=sys.stderr)
@@ -339,7 +330,6 @@ def _confirm(
 
 
 def _describe_existing(there: ExistingContent) -> str:
-
     parts = [f"{there.rows} rows", format_size(there.size)]
     if there.revision is not None:
         parts.append(f"schema version {there.revision}")
