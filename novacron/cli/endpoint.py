@@ -32,8 +32,7 @@ if TYPE_CHECKING:
 
     from novacron.proxies import Proxy
 
-DEFAULT_PORT = 7400
-"""The default of ``api.port``, used for an address without scheme and port."""
+DEFAULT_PORT = 7400  # The default of api.port, used for an address without scheme and port.
 
 _CONNECT_TIMEOUT_SECONDS = 10.0
 """For WebSocket connections and for the probe of a certificate's dates."""
@@ -70,16 +69,12 @@ class Endpoint:
     """A node's REST address and the settings for connecting to it."""
 
     def __init__(self, address: str, ca_file: Path | None, *, tls: bool) -> None:
-        self.address = address
-        """HOST:PORT."""
+        self.address = address  # HOST:PORT
         self.tls = tls
-        self.prefix = ""
-        """The path prefix under which a gateway serves the node, without a trailing slash."""
-        self.proxy = ""
-        """The context's setting: a proxy's URL, ``env``, or empty to connect directly."""
+        self.prefix = ""  # The path under which a gateway serves the node; no trailing slash.
+        self.proxy = ""  # A proxy's URL, `env`, or empty to connect directly.
         self.ca_file = ca_file
-        self.ca_pem = ""
-        """The contents of *ca_file*, if this process cannot read the file itself."""
+        self.ca_pem = ""  # The contents of ca_file, if this process cannot read the file itself.
 
     @property
     def scheme(self) -> str:
@@ -87,6 +82,7 @@ class Endpoint:
 
     @property
     def url(self) -> str:
+        """The base URL of the node's REST API, including any gateway prefix."""
         return f"{self.scheme}://{self.address}{self.prefix}"
 
     @property
@@ -94,11 +90,7 @@ class Endpoint:
         return urls.host_header(*split_address(self.address), self.scheme)
 
     def connect(self, timeout_seconds: float) -> http.client.HTTPConnection:
-        """Open an HTTP connection to the node, including the TLS handshake.
-
-        Raises:
-          ApiError: The connection failed, so no request was sent.
-        """
+        """Connect to the node, including TLS; if this raises ApiError, no request was sent."""
         context = self.tls_context()
         try:
             return self._connect(context, timeout_seconds)
@@ -289,8 +281,7 @@ class Endpoint:
     def tls_context(self) -> ssl.SSLContext | None:
         """Return a TLS context that trusts the configured CA, or None without TLS.
 
-        Raises:
-          NodeUnreachableError: The CA certificate cannot be loaded.
+        Raises NodeUnreachableError if the CA certificate cannot be loaded.
         """
         if not self.tls:
             return None
@@ -325,11 +316,7 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 def running_address(data: DataDirectory) -> str:
-    """Return the REST address of the node running on the data directory *data*.
-
-    Raises:
-      NodeNotRunningError: No node is running there, or it is not listening yet.
-    """
+    """Return the REST address of the node running on *data*, or raise NodeNotRunningError."""
     path = data.run / "node.json"
     try:
         node = json.loads(path.read_bytes())

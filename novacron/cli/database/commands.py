@@ -16,7 +16,7 @@ _FILES = {
 
 
 def register(subparsers: Subparsers) -> None:
-
+    """Add the ``novacron database`` command and its actions to the parser."""
     parser = subparsers.add_parser(
         "database",
         help="Check, migrate, back up and restore the database",

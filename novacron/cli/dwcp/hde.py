@@ -20,16 +20,14 @@ EXIT_FAILED = 1
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron hde`` compression command and its actions to the parser."""
     parser = subparsers.add_parser(
         "hde",
         help="Inspect compression and deduplication (HDE)",
         description="Show this host's codecs, train a compression dictionary for transfer control messages, and\nmanage the deduplication index.",
         epilog=manual(
             examples=[
-                (
-                    "novacron hde show",
-                    "show codecs, dictionaries and settings",
-                ),
+                ("novacron hde show", "show codecs, dictionaries and settings"),
                 (
                     "novacron hde train --from-traffic --output messages.zdict",
                     "train a dictionary on this node's traffic",

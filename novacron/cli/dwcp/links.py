@@ -15,6 +15,7 @@ from novacron.cli.times import format_last_seen, format_time
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron links`` command to the parser."""
     parser = add_node_action(
         subparsers,
         "links",

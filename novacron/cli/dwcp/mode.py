@@ -15,6 +15,7 @@ from novacron.cli.stored import Subparsers
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron mode`` command to the parser."""
     parser = add_node_action(
         subparsers,
         "mode",

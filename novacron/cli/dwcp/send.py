@@ -74,6 +74,7 @@ class TransferCancelledError(ApiError, ConflictError):
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron send`` and ``novacron receive`` commands to the parser."""
     send_parser = _add_transfer_command(
         subparsers,
         "send",

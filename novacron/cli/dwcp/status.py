@@ -15,6 +15,7 @@ from novacron.cli.stored import Subparsers
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron dwcp`` data transport command to the parser."""
     parser = add_node_action(
         subparsers,
         "dwcp",

@@ -21,13 +21,10 @@ class TransferArgumentError(ApiError, InvalidError):
 
 
 def split_target(text: str) -> tuple[str, str]:
-    """Split ``NODE:PATH`` into node and path.
+    """Split ``NODE:PATH`` into node and path; raise TransferArgumentError without a node.
 
     The node ends at the first colon, or at the second if a port number is between them. An IPv6
     address is in brackets. An empty path means the first transfer directory.
-
-    Raises:
-      TransferArgumentError: *text* names no node.
     """
     if text.startswith("["):
         host, bracket, rest = text.partition("]")
@@ -49,11 +46,7 @@ def split_target(text: str) -> tuple[str, str]:
 
 
 def split_sources(texts: list[str]) -> tuple[str, list[str]]:
-    """Split several ``NODE:PATH`` arguments into their common node and the paths.
-
-    Raises:
-      TransferArgumentError: An argument is malformed, or they name several nodes.
-    """
+    """Split ``NODE:PATH`` arguments into their common node and the paths; reject several nodes."""
     split = [split_target(text) for text in texts]
     nodes = {node for node, _ in split}
     if len(nodes) > 1:

@@ -31,6 +31,7 @@ EXIT_FAILED = 1
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron transfers`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "transfers",
