@@ -13,7 +13,6 @@ class LocalVms(Protocol):
 
     def marked_ids(self) -> Collection[str]:
         """Return the ids of the VMs that are durably marked as open to takeover by other nodes."""
-        ...
 
     async def mark(self, id: str) -> None: ...
 
@@ -21,11 +20,9 @@ class LocalVms(Protocol):
 
     def is_busy(self, id: str) -> bool:
         """Return whether a running task is changing the VM's spec."""
-        ...
 
     def encode_spec(self, id: str) -> bytes | None:
         """Return the spec from which another node can start the VM; None without fail-over."""
-        ...
 
     def is_running(self, id: str) -> bool: ...
 
@@ -34,25 +31,20 @@ class LocalVms(Protocol):
 
         Frozen VMs resume if *until* is in the future. None disarms the watchdog.
         """
-        ...
 
     async def rank_vms(
         self, described: Mapping[str, bytes], lost: Collection[str]
     ) -> Mapping[str, int | str]:
         """Return this node's placement rank for each VM (0 is best), or why it has none."""
-        ...
 
     async def adopt(self, id: str, description: bytes, lost: str) -> None:
         """Register and mark a VM that is taken over from the node with the id *lost*."""
-        ...
 
     async def run(self, id: str) -> None:
         """Start the VM if it should be running. Raises NovaCronError if it cannot start here."""
-        ...
 
     async def drop(self, id: str) -> None:
         """Kill and unregister a VM that another node now owns, keeping its disks."""
-        ...
 
     def report_lost_nodes(
         self, lost: Collection[str], doubtful: Collection[str], removed: Collection[str]
@@ -61,8 +53,6 @@ class LocalVms(Protocol):
 
         Missing heartbeats of *removed* nodes are expected and not reported.
         """
-        ...
 
     def report_frozen(self, *, away: bool) -> None:
-        """Report that the marked VMs are now frozen (*away*) or have resumed."""
-        ...
+        """Report that the marked VMs are now *frozen*, or have resumed."""

@@ -107,8 +107,6 @@ class Failover:
         self._owners_read_at = float("-inf")
         self._nursery: trio.Nursery | None = None
 
-    # --- Lease ----------------------------------------------------------------------------------
-
     def _on_fenced(self) -> None:
         self._unconfirmed = True
 
@@ -231,9 +229,8 @@ class Failover:
             self._frozen = away
             self._hosted.report_frozen(away=away)
 
-    # --- Lifecycle---------------------------------------------------------------------------------
-
     async def run(self) -> None:
+        """Renew this node's lease forever, publishing its VMs and watching for lost nodes."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(keep_running, "watch for lost nodes", self._monitor_peers)
@@ -301,8 +298,6 @@ class Failover:
             log.warning("cannot notify other nodes of the planned shutdown: %s", failure)
         else:
             log.info("fail-over of this node's VMs is suspended for %g s", SHUTDOWN_LEASE_SECONDS)
-
-    # --- Local VMs --------- -----------------------------------------------------------------------
 
     async def reconcile(self, ids: Collection[str]) -> None:
         """Publish changes to local VMs, and drop the VMs that other nodes own."""
@@ -415,8 +410,6 @@ class Failover:
         async with self._owner_lock:
             if entry is not None and id in self._owned and id not in self._hosted.ids():
                 await self._adopt_and_start(id, entry.value, UNOWNED)
-
-    # --- VMs of other nodes --------------------------------------------------------------------------
 
     async def current_owners(self) -> dict[str, str]:
         """Return each fail-over VM's owner node id (empty if unowned). Raises StateError."""

@@ -75,6 +75,7 @@ class ClusterFence:
         self.marked.discard(id)
 
     def deadline(self, id: str, name: str) -> float | None:
+        """Return when the VM's lease expires, or None; raise if another node may be running it."""
         if self.engine is not None:
             return self.engine.deadline(id, name)
         if id in self.marked:
@@ -90,12 +91,14 @@ class ClusterFence:
             await self.ownership.confirm(id, starting=starting)
 
     async def wait_settled(self, id: str) -> None:
+        """Wait until it is known whether this node owns the VM."""
         if id in self.marked:
             await self._connected.wait()
             assert self.engine is not None
             await self.engine.wait_settled(id)
 
     async def share(self, vm: Vm) -> None:
+        """Wait until a fail-over VM's current spec is in the cluster state."""
         if vm.id in self.marked:
             with trio.move_on_after(QUORUM_WAIT_SECONDS):
                 await self._connected.wait()
@@ -105,6 +108,7 @@ class ClusterFence:
                 await self.engine.wait_published(vm.id, vm.name)
 
     def exposed(self, vm: Vm) -> str:
+        """Return why *vm* could not fail over now despite its policy, or an empty string."""
         if vm.on_node_loss != "restart":
             return ""
         if why := failover_blocker(vm, self._inventory.images, self._pools.all()):
@@ -116,4 +120,5 @@ class ClusterFence:
         return self.engine.why_unavailable() or self.engine.why_unprotected(vm.id)
 
     def replica(self, vm: Vm) -> JsonObject | None:
+        """Return the location and age of the VM's replica, or None if it is not replicated."""
         return self._replication.view(vm)

@@ -226,8 +226,6 @@ class Forecast:
                 found[id] = Outcome(why=why or f"{nobody} is up")
         return found
 
-    # --- What this node lacks ----------------------------------------------------------------------
-
     async def _list_obstacles(self, caller: str, request: ObstaclesRequest) -> Obstacles:
         engine = self._fence.engine
         if engine is None:

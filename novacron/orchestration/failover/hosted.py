@@ -70,6 +70,7 @@ class Description(Stored):
     node: str = ""
 
     def encode(self) -> bytes:
+        """Serialise the VM spec so that a release too old for its settings refuses to start it."""
         vm = self.machine
         if required_version(vm) == FIRST_SPEC_VERSION:
             return self.model_dump_json().encode()
@@ -139,18 +140,18 @@ class HostedVms:
         """Last reported state of each node whose heartbeats are missing."""
         self._starts = trio.CapacityLimiter(settings.parallel_starts)
 
-    # --- Queries -------------------------------------------------------------------------------
-
     def ids(self) -> Collection[str]:
         return self._inventory.vms.keys()
 
     def marked_ids(self) -> Collection[str]:
+        """Return the ids of the VMs that are open to takeover by other nodes."""
         return self._fence.marked
 
     def is_running(self, id: str) -> bool:
         return id in self._power.guests
 
     def is_busy(self, id: str) -> bool:
+        """Return whether a task or a replica promotion is changing the VM's spec."""
         kind = self._tasks.busy(id)
         return (bool(kind) and kind not in POWER_TASKS) or id in self._promoting
 
@@ -181,15 +182,11 @@ class HostedVms:
     def failover_obstacle(self, vm: Vm) -> str:
         return failover_blocker(vm, self._inventory.images, self._pools.all())
 
-    # --- Marks -------------------------------------------------------------------------------------
-
     async def mark(self, id: str) -> None:
         await self._fence.mark(id)
 
     async def unmark(self, id: str) -> None:
         await self._fence.unmark(id)
-
-    # --- Power state ---------------------------------------------------------------------------
 
     async def set_watchdog(self, ids: Collection[str], until: float | None) -> Collection[str]:
         running = [id for id in ids if self.is_running(id)]
@@ -218,6 +215,7 @@ class HostedVms:
         self._node_states = now
 
     def report_frozen(self, *, away: bool) -> None:
+        """Mark and log the running fail-over VMs as frozen by fencing, or as resumed."""
         for id in self._fence.marked & self._power.guests.keys():
             guest = self._power.guests[id]
             guest.set_frozen(FROZEN_REASON if away else "")
@@ -227,6 +225,7 @@ class HostedVms:
                 log.info("VM resumed", extra={"vm": guest.name})
 
     async def adopt(self, id: str, description: bytes, lost: str) -> None:
+        """Register a VM taken over from a lost node, promoting its replica if this node has it."""
         described = Description.decode(description)
         if described.holder != self._neighbours.own.id:
             if lost:
@@ -313,6 +312,7 @@ class HostedVms:
             )
 
     async def drop(self, id: str) -> None:
+        """Kill and unregister a VM that another node now owns."""
         vm = self._inventory.vms.get(id)
         guest = self._power.guests.get(id)
         if guest is not None:
@@ -332,11 +332,10 @@ class HostedVms:
         if vm is not None:
             log.warning("VM removed from this node: another node owns it", extra={"vm": vm.name})
 
-    # --- VMs of other nodes ------------------------------------------------------------------------
-
     async def rank_vms(
         self, described: Mapping[str, bytes], lost: Collection[str]
     ) -> Mapping[str, int | str]:
+        """Return this node's placement rank for each VM of a lost node, or why it has none."""
         neighbours = await self._neighbours.query_all(SHORT_TIMEOUT_SECONDS)
         own = await self._own.status()
         hosts = [

@@ -64,9 +64,8 @@ class Ownership:
         self._wakeup = trio.Event()
 
     def open(self) -> None:
+        """Start the time for which replicated VMs wait for the cluster state before starting."""
         self._state_deadline = trio.current_time() + STATE_WAIT_SECONDS
-
-    # --- Queries-----------------------------------------------------------------------------------
 
     def is_superseded(self, vm: Vm) -> bool:
         """Return whether the cached cluster state shows a newer owner of the VM."""
@@ -167,9 +166,8 @@ class Ownership:
             record = in_pool[-1] if in_pool else None
         return self._record_if_newer(self._inventory.vms.get(vm.id, vm), record)
 
-    # --- Dropping VMs - -----------------------------------------------------------------------------
-
     async def run(self) -> None:
+        """Check suspect local VMs forever, and drop those that another node owns."""
         for vm in self._inventory.vms.values():
             if self._catalog.pool_records.is_shared(vm.pool):
                 self._schedule_check(vm.id)
