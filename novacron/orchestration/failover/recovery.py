@@ -130,8 +130,6 @@ class Recovery:
             arguments, plan.record.name, caller=caller, holds=[id], resumes=True
         )
 
-    # --- Checks ------------------------------------------------------------------------------------
-
     async def _collections(self) -> Collections:
         return (await self._catalog.service()).collections
 
@@ -267,8 +265,6 @@ class Recovery:
             notes.append("replicas have no snapshots; the VM's former node keeps them in its trash")
         return vm, notes
 
-    # --- The tasks ---------------------------------------------------------------------------------
-
     async def _recover(self, context: TaskContext, arguments: RecoverTask) -> None:
         notes: list[str] = []
         if arguments.id not in self._inventory.vms:
@@ -373,8 +369,6 @@ class Recovery:
         if await (await self._collections()).commit(expected, changes) is None:
             raise _conflict_error(record.name)
         await context.commit(result={"id": id, "name": record.name})
-
-    # --- Removed nodes -----------------------------------------------------------------------------
 
     def node_removed(self, node: str) -> list[JsonObject]:
         """Return the outcome for each VM of a removed *node*.

@@ -81,6 +81,7 @@ class FailoverService:
         self._hypervisor = (await trio.to_thread.run_sync(probe_virtualisation, Host()))["kind"]
 
     async def run(self) -> None:
+        """Run replication, the VM catalog, ownership checks, recovery and the fail-over engine."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._replication.run)
             nursery.start_soon(keep_running, "publish VM records", self._catalog.run)
@@ -121,8 +122,6 @@ class FailoverService:
         """Suspend fail-over of this node's VMs for a planned shutdown."""
         if self._fence.engine is not None:
             await self._fence.engine.leave()
-
-    # --- Queries, hooks -----------------------------------------------------------------------------
 
     async def before_task(self, task: Task) -> None:
         """Pause a VM's replication and fail-over before a task changes the VM.

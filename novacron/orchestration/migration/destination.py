@@ -127,8 +127,6 @@ class MigrationDestination:
         FOUND.serve(peers, self._serve_found)
         WITHDRAW.serve(peers, self._serve_withdraw)
 
-    # --- The source's requests ---------------------------------------------------------------------
-
     async def _serve_offer(self, node: str, offer: Offer) -> OfferResponse:
         await self._abort_stale_attempts(node, offer)
         adaptation = self._adapt_offer(offer)
@@ -257,8 +255,6 @@ class MigrationDestination:
 
     def _adapt_offer(self, offer: Offer) -> Adaptation:
         return Adaptation(offer, self._inventory.images.values(), self._pools.all())
-
-    # --- The arrival -------------------------------------------------------------------------------
 
     async def _receive_vm(self, task: TaskContext, arguments: Arrive) -> None:
         arrival = self._arrivals.get(arguments.move)
