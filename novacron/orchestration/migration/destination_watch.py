@@ -32,6 +32,7 @@ class DestinationWatch:
         self._scope.cancel()
 
     async def run(self, migration: trio.CancelScope) -> None:
+        """Cancel the *migration* as soon as the destination fails or becomes unreachable."""
         with self._scope:
             self.failure = await self._wait_for_failure()
             migration.cancel()

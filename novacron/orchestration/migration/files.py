@@ -32,9 +32,6 @@ MAX_HEADER_BYTES = 4096
 Write = Callable[[bytes], Awaitable[None]]
 
 
-# --- The source ------------------------------------------------------------------------------------
-
-
 def files_to_send(offer: Offer, response: OfferResponse, node: str) -> list[SnapshotFile]:
     """Return the requested snapshot files. Raises VmUnavailableError if *node* would lose them."""
     if offer.files and response.files is None:
@@ -111,9 +108,6 @@ async def _open_upload(peers: Peers, node: str, service: str, head: str) -> Asyn
     unwrap_response(outcome)
 
 
-# --- The destination -------------------------------------------------------------------------------
-
-
 class FileReceiver:
     """Receives the image and snapshot files of one migration.
 
@@ -148,6 +142,7 @@ class FileReceiver:
             peers.serve_streams(service, partial(self._serve, take))
 
     async def close(self) -> None:
+        """Stop accepting files and discard those that were not published."""
         for service in self._services:
             self._peers.stop_streams(service)
         await self._staging.discard()

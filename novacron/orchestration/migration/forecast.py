@@ -191,10 +191,7 @@ async def serve_rate_probe(stream: trio.abc.HalfCloseableStream) -> None:
 
 
 async def measure_dirty_rate(guest: Guest) -> float:
-    """Measure the guest's memory dirty rate in bytes per second.
-
-    Do not call during a migration: each would slow the other down.
-    """
+    """Measure the guest's dirty rate in bytes per second; not during a migration (it slows both)."""
     await guest.execute("calc-dirty-rate", {"calc-time": DIRTY_SAMPLE_SECONDS})
     while True:
         await trio.sleep(DIRTY_SAMPLE_SECONDS / 4)

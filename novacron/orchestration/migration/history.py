@@ -54,7 +54,8 @@ class ReplicaState(PeerMessage):
 class ReplicaStates(Protocol):
     def last_round(self, id: str) -> ReplicaState | None: ...
 
-    def inherit(self, id: str, state: ReplicaState | None) -> None: ...
+    def inherit(self, id: str, state: ReplicaState | None) -> None:
+        """Remember the replica state that a migrated VM's source reported; None forgets it."""
 
 
 class VmHistory(PeerMessage):
@@ -125,8 +126,6 @@ class HistoryCarrier:
             counters=counters,
         )
 
-    # --- The source --------------------------------------------------------------------------------
-
     async def send_ahead(self, vm: Vm, move: Move) -> None:
         """Send the VM's history once the destination is prepared. Never raises."""
         await _send_with_retries("history", vm, move, self._send_history, HISTORY_SECONDS)
@@ -165,8 +164,6 @@ class HistoryCarrier:
         )
         request = ConsoleLogRequest(move=move.id, id=vm.id, content=content)
         await CONSOLE_LOG.call(self._peers, move.node, request)
-
-    # --- The destination ---------------------------------------------------------------------------
 
     def _forget_departed(self, before: Vm | None, after: Vm | None) -> None:
         if before is not None and after is None:

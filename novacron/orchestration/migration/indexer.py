@@ -27,6 +27,7 @@ class ImageIndexer:
         """Ids of images that are indexed or failed to index; a failure is logged once."""
 
     async def run(self) -> None:
+        """Periodically build the missing page indexes of images while this node has peers."""
         while True:
             await trio.sleep(POLL_INTERVAL_SECONDS)
             if self._peers.all():

@@ -61,10 +61,7 @@ class Preflight:
     async def run(
         self, offer: Offer, adaptation: Adaptation, *, files_received: bool = False
     ) -> list[Check]:
-        """Run every migration check, even after one has failed.
-
-        With *files_received*, the snapshots are already here and need no more space.
-        """
+        """Run all migration checks, even after a failure; *files_received* need no more space."""
         vm = adaptation.local_vm()
         parts: dict[Part, Callable[[Offer, Adaptation, Vm], Awaitable[str]]] = {
             "node": self._check_node,
