@@ -123,8 +123,6 @@ class MigrationSource:
         """Active migrations by id, each with the error that its destination reported, if any."""
         LEAVING.serve(peers, self._serve_leaving)
 
-    # --- Requests----------------------------------------------------------------------------------
-
     async def migrate(self, params: MigrateVm, caller: str, *, drained: bool = False) -> Task:
         """Validate a migration request and queue its task. A refusal changes nothing."""
         asked_at = time.time()
@@ -265,8 +263,6 @@ class MigrationSource:
             if offer.running and image.id in used
             if (index := await transfer.page_index(self._pools, image))
         }
-
-    # --- Migrating ---------------------------------------------------------------------------------
 
     async def _serve_leaving(self, node: str, request: LeavingRequest) -> LeavingResponse:
         if request.move in self._migrations and (id := request.damaged):
@@ -477,8 +473,6 @@ class MigrationSource:
                     metrics.BYTES.inc("memory", by=passage.counts().wire_bytes)
                 counts = passage.counts()
                 yield {"sent_bytes": counts.wire_bytes, "pages": counts._asdict()}
-
-    # --- After an interruption ---------------------------------------------------------------------
 
     async def _roll_back_migration(self, step: Stay) -> None:
         """Resume the VM here, or, after a handover, queue a task that asks the destination."""

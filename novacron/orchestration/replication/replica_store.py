@@ -83,8 +83,6 @@ class ReplicaStore:
         """Return the last complete round of each replica."""
         return self._index.rounds()
 
-    # --- Requests from the VM's node ----- ----------------------------------------------------------
-
     async def _serve_begin(self, node: str, offered: Round) -> BeginResponse:
         """Begin a replication round; return its stream service and the disks already stored."""
         round = await self._map_to_local_pools(offered)
@@ -154,8 +152,6 @@ class ReplicaStore:
         await self._pools.require_space(
             self._pools.get(disk.pool), blocks.SPACE_CHECK_BYTES, "a replica"
         )
-
-    # --- A round -----------------------------------------------------------------------------------
 
     async def _serve_round(
         self,
@@ -256,8 +252,6 @@ class ReplicaStore:
                 del self._replicas[id]
                 self._changed(id)
                 self._failures.pop(id, None)
-
-    # --- Using a replica -- -------------------------------------------------------------------------
 
     @contextlib.asynccontextmanager
     async def open_replica(self, vm: Vm) -> AsyncIterator[tuple[Vm, Round]]:
