@@ -239,8 +239,6 @@ class Forwarder:
             raise error_from_problem(response.problem)
         return response.answer or {}
 
-    # --- Tasks -----------------------------------------------------------------------------------
-
     def _cache_task_owner(self, task: str, node: Node) -> None:
         self._tasks[task] = node
         self._tasks.move_to_end(task)

@@ -81,9 +81,8 @@ class NameRegistry:
         self._missing: set[str] = set()
         """Ids of the VMs that are in the catalog, but not on their node."""
 
-    # --- Reserving -------------------------------------------------------------------------------
-
     async def check(self, name: str, vm_id: str) -> None:
+        """Raise VmConflictError if a VM on another node has this name."""
         for claim in (
             await self._query_claims(name, self._cached_entry(name))
             if self._possible_holders(name)
@@ -93,6 +92,7 @@ class NameRegistry:
                 raise _name_taken_error(name, claim)
 
     async def reserve(self, name: str, vm_id: str) -> None:
+        """Reserve a VM name cluster-wide. Raises VmConflictError if it is taken."""
         if self._has_quorum():
             try:
                 if await self._commit_name(name, vm_id):
@@ -122,11 +122,7 @@ class NameRegistry:
         return False
 
     async def _negotiate_name(self, name: str, vm_id: str) -> None:
-        """Reserve a VM name without a quorum, by querying the peers.
-
-        In a race, at least one node sees the other: the higher VM id yields, and the lower one
-        waits.
-        """
+        """Reserve a VM name by querying the peers; in a race the higher VM id yields to the lower."""
         deadline = trio.current_time() + RESERVE_SECONDS
         while claims := await self._query_claims(name, self._cached_entry(name)):
             for claim in claims:
@@ -173,8 +169,6 @@ class NameRegistry:
             except NovaCronError:
                 collections.publish(VM_NAMES, key, without_silent)
         return {"name": name, "vms": [{"id": id, "node": one.name} for id, one in silent.items()]}
-
-    # --- Name lookup -- ------------------------------------------------------------------------------
 
     async def check_unambiguous(self, name: str) -> None:
         """Raise VmInvalidError if several VMs have the name and not all are on this node."""
@@ -267,8 +261,6 @@ class NameRegistry:
             and not service.mode.gossip_reason
         )
 
-    # --- This node's entries -------------------------------------------------------------------------
-
     async def run(self, service: Service) -> None:
         """Keep this node's name entries in sync. Call after the inventory is loaded."""
         collections = service.collections
@@ -289,6 +281,7 @@ class NameRegistry:
             self._service = None
 
     def reconcile(self, name: str) -> None:
+        """Update the cluster's entry for *name* to match this node's VMs and reservations."""
         if self._service is None:
             return
         key, known = name.lower(), self._cached_entry(name)

@@ -64,6 +64,7 @@ class Neighbour(Record):
 
     @property
     def status(self) -> str:
+        """The node's status as the API shows it: up, unknown or older."""
         return STATUS[self.state]
 
 
@@ -287,8 +288,6 @@ class Neighbours:
         Raises VmNotFoundError if none matches, VmInvalidError if several do.
         """
         return find_node([self.own, *self._peers.all()], reference)
-
-    # --- Locating VMs ------ ----------------------------------------------------------------------
 
     async def search(self, reference: str) -> Search:
         """Query all nodes for the VMs that match a name or id."""

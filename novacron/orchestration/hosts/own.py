@@ -34,8 +34,7 @@ from novacron.vm.storage.pools import Pool, Pools
 from novacron.vm.versions import SPEC_VERSION
 
 POOL_TIMEOUT_SECONDS: Final = 0.2
-"""After this, a pool's last known usage is reported: a hung mount must not make the node look down.
-"""
+"""Then a pool's last known usage is reported: a hung mount must not make the node look down."""
 
 _CPUINFO: Final = Path("/proc/cpuinfo")
 
@@ -76,6 +75,7 @@ class OwnHost:
         self._vms, self._vms_number = VmList(), 0
 
     async def report(self, query: HostQuery) -> HostReport:
+        """Build this node's response to a peer's query for its host status and VMs."""
         if query.find is not None:
             return HostReport(
                 vms=list(self._vm_service.summarize(self._inventory.matching(query.find))),
@@ -110,6 +110,7 @@ class OwnHost:
         return changed, tuple(id for id in ids if id not in vms)
 
     async def status(self) -> HostStatus:
+        """Return this host's capacity, CPU, pools, images and reachable peers."""
         if self._cpu is None:
             self._cpu = parse_cpuinfo(await trio.to_thread.run_sync(_CPUINFO.read_text))
             found = await trio.to_thread.run_sync(probe_interfaces, Host())

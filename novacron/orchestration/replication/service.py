@@ -106,6 +106,7 @@ class Replication:
         self.replica_store.serve()
 
     async def run(self) -> None:
+        """Run a replication loop for each local VM that has replication enabled."""
         async with trio.open_nursery() as nursery:
             for id in self._rounds:
                 nursery.start_soon(
@@ -123,8 +124,6 @@ class Replication:
                 await self._events.read(position, EVENT_WAIT_SECONDS, "vm")
                 await trio.sleep(POLL_INTERVAL_SECONDS / 5)
                 changed = self._events.subjects_since(position, "vm") or self._vms
-
-    # --- Queries, hooks ---------------------------------------------------------------------------
 
     def holder(self, id: str) -> str:
         """Return the id of the node with the VM's current replica, or an empty string."""
@@ -154,8 +153,6 @@ class Replication:
             except ROUND_ERRORS as exc:
                 text = "cannot move the VM's old disks to the trash; run `novacron pool check`: %s"
                 log.error(text, exc, extra={"vm": vm.name})
-
-    # --- Rounds ------------------------------------------------------------------------------------
 
     def _replicated_vm(self, id: str) -> Vm | None:
         vm = self._vms.get(id)
@@ -319,8 +316,6 @@ class Replication:
             or "the cluster has no other node",
             remedy="check the nodes with `novacron nodes`",
         )
-
-    # --- Removing ----------------------------------------------------------------------------------
 
     async def _stop_replicating(self, id: str) -> None:
         """Remove the replicas of a VM that has left this node or has replication disabled."""

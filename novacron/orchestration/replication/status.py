@@ -55,12 +55,14 @@ class ReplicationStatus:
         return ReplicaState(holder=record.holder, at=record.at, sent_bytes=record.sent_bytes)
 
     def inherit(self, id: str, state: ReplicaState | None) -> None:
+        """Remember the replica state that a migrated VM's source reported; None forgets it."""
         if state is None:
             self.inherited.pop(id, None)
         else:
             self.inherited[id] = state
 
     def view(self, vm: Vm) -> JsonObject | None:
+        """Return the node, time and last error of the VM's replica as JSON."""
         if not vm.replicate_seconds:
             return None
         record = self.get(vm.id)
