@@ -46,7 +46,7 @@ def read_cluster(client: NodeClient, subject: str, query: Mapping[str, Any]) -> 
 
 
 def warn(text: str) -> None:
-    """Print *text* to standard error, with unprintable characters escaped."""
+    """Print *text* to standard error, with control characters replaced."""
     print(cell(text), file=sys.stderr)
 
 
