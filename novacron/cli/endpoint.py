@@ -78,6 +78,7 @@ class Endpoint:
 
     @property
     def scheme(self) -> str:
+        """The URL scheme: https with TLS, otherwise http."""
         return "https" if self.tls else "http"
 
     @property
