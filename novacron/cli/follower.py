@@ -22,8 +22,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-POLL_INTERVAL_SECONDS = 0.25
-"""Smooth enough for a progress bar, and a tenth of what api.rate_limit allows."""
+POLL_INTERVAL_SECONDS = 0.25  # Smooth enough for a bar; a tenth of what api.rate_limit allows.
 
 RECONNECT_TIMEOUT_SECONDS = 120.0
 """A boot takes at most ``boot.deadlines.total`` (30 s), and systemd waits before a restart."""
@@ -34,8 +33,7 @@ RETRY_INTERVAL_SECONDS = 0.5
 class RetryingClient:
     """A node client that retries while the node is unreachable. For reads only.
 
-    Args:
-      notify: Called with a message when the node becomes unreachable and when it returns.
+    *notify* is called with a message when the node becomes unreachable and when it returns.
     """
 
     def __init__(self, args: argparse.Namespace, notify: Callable[[str], None]) -> None:
@@ -44,15 +42,11 @@ class RetryingClient:
         self.client: NodeClient = client_for(args)
 
     def get(self, path: str, action: str | None = None) -> Any:
-        """Send ``GET`` and return the response, waiting for the node if it is restarting.
-
-        Raises:
-          ApiError: The node rejected the request, or :data:`RECONNECT_TIMEOUT_SECONDS` passed.
-        """
+        """Send ``GET``, waiting out a node restart; raise ApiError on rejection or timeout."""
         return self.retry(lambda: self.client.get(path, action))
 
     def first_call(self, call: Callable[[], T]) -> T:
-        """Make a command's first call: wait out a gateway error, but fail fast on a bad address."""
+        """Make a command's first API call: wait out a gateway error, but not a bad address."""
         try:
             return call()
         except GatewayError as error:
@@ -66,11 +60,7 @@ class RetryingClient:
             return self._retry_until_reachable(call, error)
 
     def retry_stream(self, session: Callable[[], T], max_reconnects: float) -> T:
-        """Run the streaming *session*, restarting it after up to *max_reconnects* disconnects.
-
-        Raises:
-          ApiError: As for :meth:`get`, or the stream failed for another reason.
-        """
+        """Run the streaming *session*, restarting it after up to *max_reconnects* disconnects."""
         from novacron.cli.streams import StreamDisconnectedError
 
         cuts, deadline = 0, None
@@ -128,10 +118,8 @@ def follow_transfers(
 ) -> list[View]:
     """Show the progress of the transfers *ids* until all end; return their final states.
 
-    Without *ids*, follow all active transfers, including those that start meanwhile.
-
-    Args:
-      on_change: Called with a transfer's state whenever it changes.
+    Without *ids*, follow all active transfers, including those that start meanwhile. *on_change* is
+    called with a transfer's state whenever it changes.
     """
     last: dict[str, View] = {}
     while True:

@@ -20,7 +20,7 @@ from novacron.cli.stored import Subparsers
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``help`` and ``proto``. :func:`novacron.cli.main` rewrites ``help COMMAND``."""
+    """Add the ``help`` and ``proto`` commands; :func:`novacron.cli.main` handles ``help X``."""
     parser = add_node_action(
         subparsers,
         "help",

@@ -27,14 +27,11 @@ _CERTIFICATE = re.compile(
 class Access(Record):
     """The address and credentials for calling the local node."""
 
-    address: str
-    """Empty if the command gives its own address."""
-    tls: str
-    """``api.tls``."""
+    address: str  # Empty if the command gives its own address.
+    tls: str  # The value of api.tls.
     token: str | None
     ca_file: str
-    ca_pem: str
-    """Empty if *ca_file* cannot be read."""
+    ca_pem: str  # Empty if ca_file cannot be read.
 
 
 def local_access(args: argparse.Namespace) -> Access:

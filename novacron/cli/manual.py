@@ -42,8 +42,7 @@ COMMAND_GROUPS = {
 }
 """The headings of long command lists, each with the commands to describe and those only to name."""
 
-COMMON_GROUPS = ("connection", "configuration")
-"""Titles of the option groups that most commands have; they are documented once."""
+COMMON_GROUPS = ("connection", "configuration")  # Option groups that are documented only once.
 
 EXIT_CODES = {
     "0": "success",
@@ -104,6 +103,7 @@ class Parser(argparse.ArgumentParser):
         return "\n\n".join(filter(None, blocks))
 
     def error(self, message: str) -> NoReturn:
+        """Print a short usage error that points to ``--help``, and exit with status 2."""
         self._fail_usage(message, f"see `{self.prog} --help`")
 
     def _fail_usage(self, message: str, remedy: str) -> NoReturn:
@@ -112,6 +112,7 @@ class Parser(argparse.ArgumentParser):
     def parse_known_args(  # type: ignore[override]
         self, args: Sequence[str] | None = None, namespace: argparse.Namespace | None = None
     ) -> tuple[argparse.Namespace, list[str]]:
+        """Parse the command line, and exit with a usage error on any unknown argument."""
         found, unknown = super().parse_known_args(args, namespace)
         if unknown:
             # Not in parse_args(), which no longer knows the subcommand.
@@ -135,6 +136,7 @@ class Parser(argparse.ArgumentParser):
         )
 
     def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
+        """Convert one argument, first decoding it as text unless it may be a file name."""
         # Arguments for another parser or program are not decoded either.
         is_passed_on = action.nargs in (argparse.PARSER, argparse.REMAINDER)
         if not (is_passed_on or any(word in str(action.metavar) for word in _PATH_METAVARS)):
@@ -145,6 +147,7 @@ class Parser(argparse.ArgumentParser):
         return super()._get_value(action, arg_string)
 
     def _check_value(self, action: argparse.Action, value: Any) -> None:
+        """Reject an argument that is not among its choices, suggesting the closest one."""
         if action.choices is None or value in action.choices:
             return
         names = [str(choice) for choice in action.choices]

@@ -13,6 +13,7 @@ from novacron.cli.times import format_relative
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron alerts`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "alerts",

@@ -19,6 +19,7 @@ _FILES = {
 
 
 def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    """Add the ``novacron config`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "config",

@@ -24,6 +24,7 @@ _INDENT = " " * 6
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron doctor`` command to the parser."""
     parser = add_node_action(
         subparsers,
         "doctor",

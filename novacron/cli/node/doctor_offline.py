@@ -33,8 +33,7 @@ from novacron.orchestration.doctor.findings import (
 from novacron.text import format_size
 from novacron.units import MIB
 
-SERVICE_DATA = Path("/var/lib/novacron")
-"""The data directory of the shipped unit."""
+SERVICE_DATA = Path("/var/lib/novacron")  # The data directory of the shipped unit.
 COMMAND_TIMEOUT_SECONDS = 5.0
 MIN_FREE_BYTES = 16 * MIB
 _FOREIGN_ENTRIES = ("vm", "lost+found")
@@ -202,6 +201,7 @@ def last_error(lines: list[str]) -> str:
 
 
 def _check_data_directory(root: Path, service_user: str | None) -> Finding | None:
+    """Check the data directory's ownership and free space; return None if it is missing."""
     path = shlex.quote(str(root))
     try:
         status = os.stat(root)

@@ -19,12 +19,12 @@ from novacron.cli.stored import Subparsers
 from novacron.cli.times import format_time, parse_time
 
 LONG_POLL_SECONDS = 5
-_LINE = "{:<13}  {:<19}  {:<5}  {:<16}  {}"
-"""Fixed column widths, because later rows are not known yet."""
+_LINE = "{:<13}  {:<19}  {:<5}  {:<16}  {}"  # Fixed widths: later rows are not known yet.
 _HEADINGS = ("NUMBER", "TIME", "KIND", "NAME", "CHANGE")
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron events`` command to the parser."""
     parser = add_node_action(
         subparsers,
         "events",

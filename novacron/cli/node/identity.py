@@ -10,6 +10,7 @@ from novacron.cli.stored import StoredNode, Subparsers, add_action
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron identity`` command, which re-identifies a cloned node, to the parser."""
     actions = add_group(
         subparsers,
         "identity",

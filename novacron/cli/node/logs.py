@@ -45,6 +45,7 @@ class LogDeniedError(ApiError, DeniedError):
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron logs`` command to the parser."""
     parser = add_node_action(
         subparsers,
         "logs",
@@ -60,12 +61,7 @@ def register(subparsers: Subparsers) -> None:
             "DATA_DIR/log/novacron.log": "the log, one JSON object per line; .1, .2 … are older"
         },
     )
-    parser.add_argument(
-        "-f",
-        "--follow",
-        action="store_true",
-        help="follow new lines until Ctrl-C",
-    )
+    parser.add_argument("-f", "--follow", action="store_true", help="follow new lines until Ctrl-C")
     parser.add_argument(
         "-n",
         "--lines",
@@ -187,8 +183,7 @@ class LogFiles:
     def __init__(self, path: Path) -> None:
         """Open the log. Raises NoLogError if it is missing, LogDeniedError if unreadable."""
         self._path = path
-        self._files: list[BinaryIO] = []
-        """The files not yet fully read, oldest first."""
+        self._files: list[BinaryIO] = []  # The files not yet fully read, oldest first.
         self._partial = b""
         try:
             self._files = self._open_newer(None)
