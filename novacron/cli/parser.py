@@ -134,10 +134,7 @@ def _add_leading_options(parser: argparse.ArgumentParser) -> None:
 
 
 def split_leading(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Split *arguments* into the leading configuration options and the command.
-
-    Raises SystemExit on a usage error.
-    """
+    """Split *arguments* into leading options and the command; raise SystemExit if invalid."""
     parser = Parser(prog="novacron", add_help=False, allow_abbrev=False)
     _add_leading_options(parser)
     parser.add_argument("command", nargs=argparse.REMAINDER)

@@ -1,7 +1,4 @@
-"""Generates ``docs/reference/cli.md`` from the argument parsers.
-
-Run ``python -m novacron.cli.reference`` to rewrite it.
-"""
+"""Generates ``docs/reference/cli.md``: ``python -m novacron.cli.reference``."""
 
 from __future__ import annotations
 
@@ -24,8 +21,7 @@ from novacron.cli.manual import (
 from novacron.cli.parser import build_parser
 from novacron.config.options import PRECEDENCE, add_configuration_options
 
-MIN_COMMANDS_FOR_COMMON = 10
-"""An identical option on at least this many commands is documented once."""
+MIN_COMMANDS_FOR_COMMON = 10  # An identical option on this many commands is documented once.
 
 COMMON_OPTIONS_NOTE = f"Most commands accept these options. --context and the configuration options may also precede the command. {PRECEDENCE}"
 

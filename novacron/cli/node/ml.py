@@ -24,6 +24,7 @@ from novacron.cli.task_progress import Task, TaskRunner
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron ml`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "ml",

@@ -28,8 +28,7 @@ from novacron.installation import start_command
 from novacron.node.process_state import read_process_state
 from novacron.system_calls import pidfd_open, pidfd_send_signal
 
-_QUIET_SECONDS = 2.0
-"""How long a stop may take before a progress message is printed."""
+_QUIET_SECONDS = 2.0  # How long a stop may take before a progress message is printed.
 
 _RELOAD_TIMEOUT_SECONDS = 30.0
 
@@ -55,7 +54,7 @@ class NotReloadedError(ApiError, ConflictError):
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``boot``, ``stop`` and ``reload``; ``boot`` is only listed here, not parsed."""
+    """Add the ``boot``, ``stop`` and ``reload`` commands; ``boot`` is listed, not parsed."""
     booting = subparsers.add_parser(
         "boot",
         help="Start a node in the foreground",
@@ -131,8 +130,7 @@ class NodeProcess:
 def running_process(data: DataDirectory) -> NodeProcess | None:
     """Return the node process running on the data directory *data*, or None.
 
-    Raises:
-      ForeignNodeError: The directory belongs to another user and is unreadable.
+    Raises ForeignNodeError if the directory belongs to another user and is unreadable.
     """
     try:
         file = data.lock.open("rb")

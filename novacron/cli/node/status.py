@@ -18,6 +18,7 @@ EXIT_UNHEALTHY = 1
 
 
 def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
+    """Add the commands that query a node (``status``, ``health`` and others) to the parser."""
     _add_command(
         subparsers,
         "status",
@@ -171,7 +172,6 @@ def peers(args: argparse.Namespace) -> int:
 
 
 def version(args: argparse.Namespace) -> int:
-
     found: dict[str, Any] = {"command": __version__, "python": platform.python_version()}
     try:
         answer = client_for(args).get("version")

@@ -36,6 +36,7 @@ from novacron.errors import ApiError
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron task`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "task",

@@ -17,8 +17,7 @@ View = Mapping[str, Any]
 
 ENDED = frozenset({"done", "failed", "cancelled"})
 SHORT_ID_LENGTH = 8
-MIN_RATIO = 1.05
-"""A lower compression ratio is not shown."""
+MIN_RATIO = 1.05  # A lower compression ratio is not shown.
 _BAR_COLUMNS = 24
 _MAX_FIGURES_COLUMNS = 50
 
@@ -175,6 +174,7 @@ class ProgressBars:
         self._live.start()
 
     def show(self, views: Sequence[View]) -> None:
+        """Redraw the bars of the transfers *views*, as many as fit the terminal."""
         from rich.console import Group
 
         rows = max(1, self._console.height // 2 - 1)
@@ -214,12 +214,13 @@ class ProgressLines:
     """Transfer progress as periodic plain lines, for output that is not a terminal."""
 
     def __init__(self, stream: TextIO, interval_seconds: float) -> None:
-        """*interval_seconds* separates the lines about a transfer whose state is unchanged."""
+        """Print an unchanged transfer's line at most every *interval_seconds*."""
         self._stream = stream
         self._interval = interval_seconds
         self._last: dict[str, tuple[float, str]] = {}
 
     def show(self, views: Sequence[View]) -> None:
+        """Print a line for each transfer whose state changed or whose interval has passed."""
         now = time.monotonic()
         for view in views:
             then, state = self._last.get(view["id"], (-self._interval, ""))
@@ -228,23 +229,24 @@ class ProgressLines:
                 self.notify(format_line(view))
 
     def notify(self, text: str) -> None:
+        """Print a message between the progress lines."""
         print(text, file=self._stream, flush=True)
 
     def close(self) -> None:
-        return
+        """Do nothing: plain progress lines need no cleanup."""
 
 
 class NoProgress:
     """A progress display that shows nothing."""
 
     def show(self, views: Sequence[View]) -> None:
-        return
+        """Ignore the progress of the transfers."""
 
     def notify(self, text: str) -> None:
-        return
+        """Discard the message."""
 
     def close(self) -> None:
-        return
+        """Do nothing: no progress was displayed."""
 
 
 Screen = ProgressBars | ProgressLines | NoProgress

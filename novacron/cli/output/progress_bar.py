@@ -13,16 +13,13 @@ from novacron.cli.output.tables import cell
 if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
 
-REDRAW_INTERVAL_SECONDS = 0.1
-"""Limits redrawing, since some callers report every few hundred rows."""
+REDRAW_INTERVAL_SECONDS = 0.1  # Some callers report every few hundred rows.
 
 
 class ProgressDisplay:
     """A context manager that shows one operation's progress on standard error.
 
-    Args:
-      silent: Show nothing.
-      lines: Print periodic lines if standard error is not a terminal.
+    *lines* prints periodic lines if standard error is not a terminal.
     """
 
     def __init__(self, *, silent: bool = False, lines: bool = True) -> None:

@@ -71,8 +71,7 @@ def terminal_width() -> int | None:
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else None
 
 
-_READABLE_CELL_CHARS = 20
-"""Optional columns are dropped before cells get narrower than this."""
+_READABLE_CELL_CHARS = 20  # Optional columns are dropped before cells get narrower than this.
 
 _MIN_CELL_CHARS = 8
 
@@ -138,10 +137,7 @@ def _localize_time(name: str, value: Any) -> Any:
 
 
 def pairs(values: Mapping[str, Any], indent: int = 0) -> str:
-    """Format *values* as ``name: value`` lines, indenting nested mappings and lists.
-
-    Long values wrap on a terminal.
-    """
+    """Format *values* as ``name: value`` lines, indenting nested ones and wrapping on a terminal."""
     width = max((len(name) for name in values), default=0)
     room = terminal_width()
     lines = []
@@ -171,13 +167,14 @@ def pairs(values: Mapping[str, Any], indent: int = 0) -> str:
 
 
 def as_json(value: Any) -> str:
+    """Serialize *value* as indented JSON text for printing."""
     text = json.dumps(value, indent=2, ensure_ascii=False, default=str)
     # JSON is UTF-8, so undecodable bytes of a file name are written as escaped surrogates.
     return text.encode(errors="backslashreplace").decode()
 
 
 def print_result(args: argparse.Namespace, answer: Any, text: str) -> int:
-    """Print *answer* with ``--json``, nothing with ``--quiet``, else *text*; return 0."""
+    """Print *response* with ``--json``, nothing with ``--quiet``, else *text*; return 0."""
     if args.json:
         print(as_json(answer))
     elif not getattr(args, "quiet", False):

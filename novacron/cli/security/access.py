@@ -16,6 +16,7 @@ ROLES = tuple(role.value for role in Role)
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron access`` command and its actions to the parser."""
     parser = subparsers.add_parser(
         "access",
         help="List and test the access rules",
