@@ -63,7 +63,7 @@ class KeyModule:
         self._environ = environ
 
     def __repr__(self) -> str:
-        return f"KeyModule({self.uri})"
+        return f"Pkcs11Client({self.uri})"
 
     def encrypt(self, data: bytes, context: str) -> bytes:
         """Encrypt *data* with AES-256-GCM in the HSM; return nonce (12), ciphertext and tag (16).
