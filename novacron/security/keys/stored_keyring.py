@@ -59,8 +59,7 @@ class StoredKeyring:
         self._slots: list[Slot] = []
         self._keys: dict[str, DataKey] = {}
         self._active = ""
-        self._budget = 0
-        """Messages reserved for the active key and not yet used."""
+        self._budget = 0  # messages reserved for the active key and not yet used
         self._stamp: documents.Stamp | None = None
         self._reported_stamp: documents.Stamp | None = None
         """The stamp of an unusable file, so that the error is logged only once."""
@@ -79,8 +78,6 @@ class StoredKeyring:
             self._budget = 0
             self._stamp = None
             self._update_snapshot()
-
-    # --- The master key ---------------------------------------------------------------------------
 
     def rotate_master(self, replacement: str | None = None) -> None:
         """Rotate the master key without re-encrypting any data. Blocks.
@@ -224,8 +221,6 @@ class StoredKeyring:
         legacy = master.legacy_ring_key()
         return legacy is not None and legacy.key == self._require_ring_key().key
 
-    # --- The file ---------------------------------------------------------------------------------
-
     @contextlib.contextmanager
     def _exclusive(self) -> Iterator[None]:
         """Hold the inter-process keyring lock (re-entrant)."""
@@ -244,6 +239,7 @@ class StoredKeyring:
         return MasterKeySource(self._directory, reference, self._environ, self._options)
 
     def _require_ring_key(self) -> RingKey:
+        """Return the unsealed ring key, or raise KeyringError if the keyring is not open."""
         if self._ring is None:
             raise KeyringError(
                 "cannot use the keyring", why="the keyring is not open", remedy="restart the node"
@@ -253,6 +249,7 @@ class StoredKeyring:
     def _save(
         self, ring: RingKey, slots: list[Slot], keys: dict[str, DataKey] | None = None
     ) -> None:
+        """Write the keyring with a new ring key and slots; restore the old ones on failure."""
         before = self._ring, self._slots, self._keys
         self._ring, self._slots, self._keys = ring, slots, keys or self._keys
         try:

@@ -115,9 +115,8 @@ class Authority:
     ) -> bytes:
         """Return a new private key and certificate for the CA's own node as PEM, without saving.
 
-        Args:
-          names: Additional DNS and IP subject alternative names.
-          backdate_seconds: Moves notBefore into the past, to tolerate clock skew.
+        *names* are additional DNS and IP subject alternative names. *backdate_seconds* moves
+        notBefore into the past, to tolerate clock skew.
         """
         key = inspection.new_key()
         made = self.certify(
@@ -138,9 +137,8 @@ class Authority:
     ) -> x509.Certificate:
         """Issue a node certificate for *key*. The caller has verified proof of possession.
 
-        Args:
-          holder: Mark the node as the CA holder, so that joining nodes can trust it with their
-            token. A CSR cannot request this.
+        *holder* marks the node as the CA holder, so that joining nodes can trust it with their
+        token. A CSR cannot request this.
         """
         ca = self.certificate()
         end = min(now + days * _DAY_SECONDS, ca.not_valid_after_utc.timestamp())
@@ -164,9 +162,7 @@ class Authority:
     def certificate(self) -> x509.Certificate:
         """Return the issuing CA's certificate.
 
-        Raises:
-          NotAuthorityError: This node has no CA.
-          CertificateError: The certificate is corrupt.
+        Raises NotAuthorityError if this node has no CA, and CertificateError if it is corrupt.
         """
         return self.certificates()[0]
 
@@ -181,9 +177,7 @@ class Authority:
     def bundle(self) -> TrustBundle | None:
         """Return the trust bundle, or None if the CA has never been rotated.
 
-        Raises:
-          NotAuthorityError: This node has no CA.
-          TrustBundleError: The bundle is corrupt.
+        Raises NotAuthorityError if this node has no CA, and TrustBundleError if it is corrupt.
         """
         return read_bundle(self._read(), str(self.path))
 
@@ -251,8 +245,6 @@ class Authority:
         )
         return as_pem(made).decode()
 
-    # --- Keys -----------------------------------------------------------------------------------
-
     def successor_path(self, hash: str) -> Path:
         """Return the path of a new CA's key, used until the old key is destroyed."""
         return self.path.with_name(f"ca-{hash[:_HASH_DIGITS]}.key")
@@ -274,15 +266,14 @@ class Authority:
                 remove_durably(path)
 
     def write_key(self, path: Path, key: ec.EllipticCurvePrivateKey) -> None:
+        """Encrypt a CA private key with the keyring and write it to *path*."""
         der = inspection.private_bytes(key, serialization.Encoding.DER)
         write_file(path, self._keyring.encrypt(der, _KEY_CONTEXT))
 
     def load_key(self, hash: str) -> ec.EllipticCurvePrivateKey:
         """Load the CA private key with the public key hash *hash*.
 
-        Raises:
-          CertificateError: The key is missing.
-          KeyringError: The key cannot be decrypted.
+        Raises CertificateError if it is missing, and KeyringError if it cannot be decrypted.
         """
         successor = self.successor_path(hash)
         path = successor if successor.exists() else self.key_path
@@ -299,6 +290,7 @@ class Authority:
         return self.load_key(self.hashes()[0])
 
     def read_key_file(self, path: Path) -> ec.EllipticCurvePrivateKey:
+        """Read a CA private key from *path* and decrypt it with the keyring."""
         if (sealed := read_file(path)) is None:
             raise CertificateError(
                 f"cannot find the CA key {path}",

@@ -30,19 +30,24 @@ class AuthorityCopy(Authority):
         self._directory = directory
 
     def successor_path(self, hash: str) -> Path:
+        """Return the path of this voter's copy of the CA key with the given hash."""
         return key_files.copy_path(self._directory, hash)
 
     def successors(self) -> Iterator[Path]:
+        """Yield this voter's CA key copies other than that of the issuing CA."""
         issuing = self.successor_path(self.hashes()[0])
         return (path for path in key_files.list_copies(self._directory) if path != issuing)
 
     def has_former_key(self, former: str) -> bool:
+        """Return whether this voter still has a copy of the retired CA key *former*."""
         return self.successor_path(former).exists()
 
     def destroy_former_key(self) -> None:
+        """Delete this voter's copies of CA keys that are no longer trusted."""
         key_files.remove_copies(self._directory, keep=self.hashes())
 
     def load_key(self, hash: str) -> ec.EllipticCurvePrivateKey:
+        """Load this voter's copy of a CA key, or raise NotAuthorityError if it has none."""
         if not self.successor_path(hash).exists():
             raise NotAuthorityError(
                 f"this node has no copy of the CA key {hash[:16]}…",
@@ -54,9 +59,7 @@ class AuthorityCopy(Authority):
     def store_keys(self, keys: Iterable[bytes]) -> list[str]:
         """Store the DER *keys* that belong to a trusted CA, and return their hashes.
 
-        Raises:
-          CertificateError: A key is invalid.
-          StorageFailedError: A key cannot be written.
+        Raises CertificateError for an invalid key, and StorageFailedError if a write fails.
         """
         stored = []
         with file_lock(self.lock_path):

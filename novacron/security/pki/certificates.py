@@ -48,12 +48,9 @@ class PeerIdentity(Record):
     """The node identity in a verified peer certificate."""
 
     node_id: str
-    serial: str
-    """Hexadecimal."""
-    not_after: float
-    """Seconds since the epoch."""
-    authority: str
-    """The key hash of the issuing CA."""
+    serial: str  # hexadecimal
+    not_after: float  # seconds since the epoch
+    authority: str  # the key hash of the issuing CA
 
 
 class Certificates:
@@ -143,8 +140,6 @@ class Certificates:
         self._source = self._material = self._roots = None
         self._contexts = {}
 
-    # --- Renewal --------------------------------------------------------------------------------
-
     def find_renewal(self, *, force: bool = False) -> tuple[Material | None, list[str]]:
         """Issue or load a newer certificate if needed; return it (or None) and any warnings.
 
@@ -189,6 +184,7 @@ class Certificates:
     def _use_current_context(
         self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, held: ssl.SSLContext
     ) -> None:
+        """Switch an incoming REST handshake to the newest TLS context (an SNI callback)."""
         if (present := self._contexts.get("api")) is not None:
             connection.context = present
 
@@ -197,10 +193,9 @@ class Certificates:
         warnings, source.warnings = source.warnings, []
         return warnings
 
-    # --- Use ------------------------------------------------------------------------------------
-
     @property
     def material(self) -> Material:
+        """The node's current certificate, key and trusted CAs; raises if not loaded."""
         if self._material is None:
             raise CertificateError(
                 "cannot use the node's certificate", why="the certificate is not loaded"
@@ -372,6 +367,7 @@ class Certificates:
         return PeerIdentity(node_id, serial, not_after, inspection.key_hash(issuer.public_key()))
 
     def status(self) -> dict[str, Any]:
+        """Return the node certificate's serial, names and validity, and the trusted CAs."""
         material = self.material
         return {
             "own_authority": self.is_first_node,
@@ -391,6 +387,7 @@ class Certificates:
         }
 
     def _require_source(self) -> MaterialSource:
+        """Return the source of the node's certificate, or raise if none is loaded."""
         if self._source is None:
             raise CertificateError(
                 "cannot use the node's certificate", why="the certificate is not loaded"
@@ -398,6 +395,7 @@ class Certificates:
         return self._source
 
     def _trusted_certificates(self) -> tuple[list[x509.Certificate], list[x509.Certificate]]:
+        """Return the trusted root and intermediate CA certificates, parsed on first use."""
         with self._mutex:
             if self._roots is None:
                 from novacron.security.pki.inspection import load_certificates

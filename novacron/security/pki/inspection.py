@@ -27,8 +27,7 @@ from cryptography.hazmat.primitives.serialization import (
 from novacron import documents
 from novacron.security.errors import CertificateError, ClockSetBackError
 
-CA_NAME_PREFIX = "NovaCron authority "
-"""Precedes the cluster name in the CA's common name."""
+CA_NAME_PREFIX = "NovaCron authority "  # precedes the cluster name in the CA's common name
 NODE_URI = "urn:novacron:node:"
 AUTHORITY_URI = "urn:novacron:authority"
 """A URI SAN present only in the certificate of a node that holds the CA key."""
@@ -116,6 +115,7 @@ def private_bytes(key: ec.EllipticCurvePrivateKey, encoding: Encoding = Encoding
 
 
 def sign(key: PrivateKeyTypes, text: bytes) -> bytes:
+    """Sign *text* with ECDSA-SHA256, or raise CertificateError for another key type."""
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise CertificateError("cannot sign with the node's key", why="not an ECDSA key")
     return key.sign(text, ec.ECDSA(hashes.SHA256()))
@@ -260,6 +260,7 @@ def authority_name(certificate: x509.Certificate) -> str:
 
 
 def is_ca(certificate: x509.Certificate) -> bool:
+    """Return whether the certificate's basic constraints mark it as a CA."""
     try:
         constraints = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value
     except X509_ERRORS:
