@@ -46,8 +46,7 @@ MAX_PER_NODE_PER_DAY = 12
 MAX_LEDGER_ENTRIES = 20_000
 """Entries are 1.5 KiB each, and every issuance rewrites them all."""
 _MAX_ATTEMPTS = 3
-_MAX_VALIDITY_SECONDS = 825 * 86400.0
-"""The upper limit of security.certificate_days."""
+_MAX_VALIDITY_SECONDS = 825 * 86400.0  # the upper limit of security.certificate_days
 _SERIAL = re.compile(r"[0-9a-f]{24,39}|[1-7][0-9a-f]{39}")
 """Long enough to be unambiguous, and at most 159 bits (RFC 5280 allows 20 signed bytes)."""
 _REASONS = {
@@ -69,8 +68,7 @@ class Grant(Record):
     """PEM, followed by the handover certificate after a recent CA rotation."""
     authority: str
     """All trusted CA certificates as PEM, followed by the trust bundle, if any."""
-    not_after: float
-    """Seconds since the epoch."""
+    not_after: float  # seconds since the epoch
     left_out: tuple[str, ...]
     """Requested names that were omitted because they belong to another node."""
     node_name: str = ""
@@ -115,16 +113,11 @@ class Issuer:
         self.authority = kind(directory, keyring, settings.ca_days)
         self.ledger = Ledger(directory, now=now)
 
-    # --- Issue ----------------------------------------------------------------------------------
-
     def join(self, token: str, request: bytes, supersedes: Collection[str] = ()) -> Grant:
         """Redeem the join token with id *token* and issue a certificate for the CSR *request*.
 
-        Idempotent for the same CSR while the token is valid.
-
-        Args:
-          supersedes: Ids of nodes that the new node replaces. They are revoked, freeing their
-            names.
+        Idempotent for the same CSR while the token is valid. The nodes whose ids are in
+        *supersedes* are revoked, which frees their names.
 
         Raises:
           RequestRefusedError: See :func:`~novacron.security.pki.requests.check_csr`.
@@ -292,6 +285,7 @@ class Issuer:
         return [name for name in csr.names if name in LOOPBACK or name not in taken]
 
     def own_certificate(self) -> x509.Certificate:
+        """Return this node's certificate, or the CA's if the node has none yet."""
         path = self.directory.pki / "node.pem"
         if (data := read_file(path)) is None:
             return self.authority.certificate()
@@ -315,6 +309,7 @@ class Issuer:
         )
 
     def _build_grant(self, entry: Issued, csr: Csr) -> Grant:
+        """Package a ledger entry's certificate with the CA certificates for its holder."""
         left_out = tuple(name for name in csr.names if name not in entry.names)
         bundle = self.authority.bundle()
         chain = bundle.chain(self.now()) if bundle is not None else ""
@@ -327,8 +322,6 @@ class Issuer:
             left_out,
             entry.node_name,
         )
-
-    # --- Revoke ---------------------------------------------------------------------------------
 
     def revoke(self, target: str, reason: str = "unspecified") -> list[str]:
         """Revoke a node's valid certificates, or one certificate; return the serial numbers.

@@ -26,10 +26,8 @@ class Asked(Record):
     node_id: str
     authority: str
     """The CA key hash from the join token."""
-    key: str
-    """The private key, PEM."""
-    token: str = ""
-    """The id of the join token."""
+    key: str  # the private key, PEM
+    token: str = ""  # the id of the join token
 
 
 class Granted(Record):
@@ -38,8 +36,7 @@ class Granted(Record):
     asked: Asked
     certificate: str
     authority: str
-    revocations: str
-    """Empty if there is no CRL yet."""
+    revocations: str  # empty if there is no CRL yet
     source: str
     since: float
     left_out: tuple[str, ...]
@@ -64,6 +61,7 @@ def read_request(directory: DataDirectory) -> Asked | None:
 
 
 def write_request(directory: DataDirectory, asked: Asked) -> None:
+    """Save a pending join request in the join journal, so that it can be repeated."""
     write_document(
         journal_path(directory), {"version": 1, "state": "asked", "asked": asked._asdict()}
     )
@@ -76,11 +74,7 @@ def write_granted(directory: DataDirectory, granted: Granted) -> None:
 
 
 def finish(directory: DataDirectory) -> bool:
-    """Install the files of a granted join (idempotent); return whether there was one.
-
-    Raises:
-      StorageFailedError: A disk error occurred; the next call resumes.
-    """
+    """Install a granted join's files; return whether there was one. Resumes after a disk error."""
     try:
         fields = _read(directory)["granted"]
         granted = Granted._read({**fields, "asked": Asked._read(fields["asked"])})

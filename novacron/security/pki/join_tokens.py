@@ -38,8 +38,7 @@ DEFAULT_TTL_SECONDS = 600.0
 MAX_FAILED_ATTEMPTS = 10
 """Wrong secrets per token id before it is locked until restart, so that guessing is noticed."""
 NEW_TOKEN_REMEDY = "create a token with `novacron token create --role node --ttl 10m` on a voter"
-NODE_NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
-"""The same as for ``system.name``."""
+NODE_NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"  # the same as for ``system.name``
 PENDING = "pending"
 _SECRET = re.compile(r"ncj_([0-9a-f]{16})_[A-Za-z0-9_-]{43}")
 _TEXT = re.compile(rf"({_SECRET.pattern})_([0-9a-f]{{64}})")
@@ -90,8 +89,7 @@ class JoinToken(Record):
     """The only node that may use the token; None for any."""
     revoked: float | None = None
     used: float | None = None
-    used_by: str = ""
-    """Id of the node that used it."""
+    used_by: str = ""  # node id
     used_key: str = ""
     """The hash of the public key that redeemed the token; only that key may retry."""
     node_name: str = ""
@@ -116,6 +114,7 @@ class JoinToken(Record):
         )
 
     def state(self, now: float) -> str:
+        """Return whether the join token is ``active``, ``used``, ``expired`` or ``revoked``."""
         if self.revoked is not None:
             return "revoked"
         if self.used is not None:
@@ -149,13 +148,11 @@ class JoinTokens(TokenFile[JoinToken]):
         self._guesses: dict[str, int] = {}
 
     def authenticate(self, secret: str) -> Principal:
-        """Return the principal for a join token secret.
+        """Return the principal for a join token secret, or raise JoinTokenError.
 
-        A used token is accepted, because its key may retry; :meth:`claim_blocking` checks that.
-        Costs a ``stat``, plus a read if the file has changed.
-
-        Raises:
-          JoinTokenError: The token is invalid. Only a caller with the secret learns the reason.
+        Only a caller with the secret learns the reason. A used token is accepted, because its key
+        may retry; :meth:`claim_blocking` checks that. Costs a ``stat``, plus a read if the file has
+        changed.
         """
         token = self.find(parse_id(secret))
         expected = token.hash if token is not None else _NO_HASH

@@ -2,7 +2,7 @@
 
 ``pki/node.pem`` holds the key and certificate, ``pki/ca.pem`` the CA pinned by the join token, and
 ``pki/joined.json`` the time and source of the join. A peer renews the certificate while the node
-runs (:mod:`novacron.cluster.trust.component`); once it has expired, peers reject the node and it must rejoin.
+runs (:mod:`novacron.cluster.trust.component`); once it has expired, the node must rejoin.
 """
 
 from __future__ import annotations
@@ -34,8 +34,7 @@ class Joined(Record):
 
     authority: str
     """The CA key hash from the join token."""
-    since: float
-    """Seconds since the epoch."""
+    since: float  # seconds since the epoch
     source: str
     """``host:port`` of the REST API that granted the join."""
     left_out: tuple[str, ...]
@@ -50,6 +49,7 @@ class Joined(Record):
     """The name that the join token was bound to."""
 
     def encode(self) -> bytes:
+        """Serialize the join record as the content of ``joined.json``."""
         return documents.encode({"version": 1, **self._asdict()})
 
 
@@ -68,6 +68,8 @@ def read_joined(directory: DataDirectory) -> Joined | None:
 
 
 class JoinedMaterial(MaterialSource):
+    """The source of a node's TLS certificate when another node's CA issued it."""
+
     kind = "joined"
 
     def __init__(
@@ -86,11 +88,9 @@ class JoinedMaterial(MaterialSource):
         self.joined = joined
 
     def material(self, *, force: bool = False) -> Material:
-        """Load and verify the certificate issued by the cluster.
+        """Load and verify the certificate issued by the cluster, or raise CertificateError.
 
-        Raises:
-          NotAuthorityError: *force* is set; only a peer can issue.
-          CertificateError: The certificate is unusable.
+        Raises NotAuthorityError with *force*, since only a peer can issue.
         """
         if force:
             raise NotAuthorityError(
@@ -122,6 +122,7 @@ class JoinedMaterial(MaterialSource):
         return material.not_after - self._renewal_window_seconds(material)
 
     def _renewal_window_seconds(self, material: Material) -> float:
+        """Return how many seconds before its expiry the certificate becomes due for renewal."""
         return min(self.renew_before_seconds, (material.not_after - material.not_before) / 3)
 
     def _read(self, path: Path) -> bytes:

@@ -17,8 +17,7 @@ from novacron.record import Record
 from novacron.security.errors import CertificateError
 from novacron.security.storage import file_lock, read_document, read_record, write_document
 
-RETENTION_SECONDS = 30 * 86400.0
-"""How long an entry stays listed after its certificate expires."""
+RETENTION_SECONDS = 30 * 86400.0  # how long an entry stays listed after its certificate expires
 
 
 class Issued(Record):
@@ -26,13 +25,11 @@ class Issued(Record):
 
     serial: str
     node_id: str
-    key: str
-    """Hash of its public key."""
+    key: str  # hash of the public key
     names: tuple[str, ...]
     issued: float
     not_after: float
-    certificate: str
-    """PEM."""
+    certificate: str  # PEM
     token: str | None = None
     """Id of the join token it was issued for; None for a renewal."""
     revoked: float | None = None
@@ -47,9 +44,11 @@ class Issued(Record):
     """Whether the whole node was revoked, and not only this certificate."""
 
     def is_valid(self, now: float) -> bool:
+        """Return whether the certificate is neither revoked nor expired."""
         return self.revoked is None and now < self.not_after
 
     def state(self, now: float, former: Collection[str] = ()) -> str:
+        """Return ``valid``, ``revoked``, ``expired``, or ``replaced`` if its CA is in *former*."""
         if self.revoked is not None:
             return "revoked"
         if now >= self.not_after:
@@ -113,9 +112,7 @@ class Ledger:
     def read(self) -> list[Issued]:
         """Return the ledger entries, oldest first.
 
-        Raises:
-          CertificateError: The ledger is corrupt.
-          StorageFailedError: The ledger cannot be read.
+        Raises CertificateError if the ledger is corrupt, and StorageFailedError if unreadable.
         """
         try:
             entries = (read_document(self.path, 1) or {}).get("issued", ())

@@ -37,8 +37,7 @@ class Material(Record):
     node_id: str
     trusted: tuple[bytes, bytes]
     """The CA and node certificates as verified, so a replaced file is not trusted unchecked."""
-    bundle: TrustBundle | None
-    """None if the CA has never been rotated."""
+    bundle: TrustBundle | None  # None if the CA has never been rotated
     digest: str
     serial: str
     not_before: float
@@ -94,8 +93,6 @@ class MaterialSource(ABC):
         if warning:
             self.warnings.append(warning)
 
-    # --- Verification cache ---------------------------------------------------------------------
-
     def _digest(self, *parts: bytes) -> str:
         sum = hashlib.sha256()
         for part in (self.node_id.encode(), *parts):
@@ -140,6 +137,7 @@ class MaterialSource(ABC):
         return material
 
     def _build_material(self, body: dict[str, Any], data: bytes, ca_data: bytes) -> Material:
+        """Build the TLS material from a cached verification result and the file contents."""
         return read_record(
             Material,
             body | {name: documents.parse_time(body[name]) for name in _TIMES},

@@ -22,6 +22,7 @@ class ExternalMaterial(MaterialSource):
     _descriptor_digest = ""
 
     def material(self, *, force: bool = False) -> Material:
+        """Load and verify the externally issued certificate, and warn if it expires soon."""
         files = self._read_files()
         found = self._load_verified(*files)
         if found is None:
@@ -73,6 +74,7 @@ class ExternalMaterial(MaterialSource):
         inspection.check_name(chain[0], self.node_id, where, key)
 
     def _key_path(self, reference: str, data: bytes, digest: str) -> Path:
+        """Return a path from which OpenSSL can read the private key, using a memfd if needed."""
         if not reference.startswith("env:"):
             path = secret_path(reference, key="security.private_key")
             if path.read_bytes() == data:
@@ -86,6 +88,7 @@ class ExternalMaterial(MaterialSource):
         return Path(f"/proc/self/fd/{self._descriptor}")
 
     def close(self) -> None:
+        """Close the in-memory file that holds the private key, if there is one."""
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor, self._descriptor_digest = -1, ""

@@ -47,6 +47,7 @@ class OwnMaterial(MaterialSource):
         )
 
     def material(self, *, force: bool = False) -> Material:
+        """Return the node's certificate, issuing a new one from its own CA if due or forced."""
         now = self.now()
         # The slow path handles missing or unreadable files.
         with contextlib.suppress(OSError):
@@ -92,8 +93,7 @@ class OwnMaterial(MaterialSource):
     def _is_reusable(self, data: bytes, roots: Any, bundle: TrustBundle | None, now: float) -> bool:
         """Return whether the certificate on disk can stay in use instead of being reissued.
 
-        Raises:
-          CertificateError: It belongs to another node or CA, and must not be overwritten.
+        Raises CertificateError if it belongs to another node or CA: it must not be overwritten.
         """
         from novacron.security.pki import inspection
 
