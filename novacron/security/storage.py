@@ -93,8 +93,7 @@ def write_file(path: Path, data: bytes, mode: int = 0o600) -> None:
 def read_document(path: Path, *versions: int) -> dict[str, Any] | None:
     """Read a checksummed JSON file, or return None if it does not exist.
 
-    Raises:
-      ValueError: The file is corrupt, or its version is not in *versions* (if given).
+    Raises ValueError if it is corrupt, or its version is not in *versions* (if given).
     """
     data = read_file(path)
     if data is None:
@@ -106,15 +105,12 @@ def read_document(path: Path, *versions: int) -> dict[str, Any] | None:
 
 
 def write_document(path: Path, body: dict[str, Any]) -> None:
+    """Durably write *body* as a checksummed JSON file."""
     write_file(path, documents.encode(body))
 
 
 def read_record(kind: type[R], entry: Any, **given: Any) -> R:
-    """Build a record from the JSON object *entry* and the *given* fields.
-
-    Raises:
-      ValueError: A field is missing or invalid.
-    """
+    """Build a record from the JSON object *entry* and the *given* fields, or raise ValueError."""
     try:
         for name, annotation in kind.__annotations__.items():
             if name not in given:

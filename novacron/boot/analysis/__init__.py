@@ -16,8 +16,7 @@ from novacron.boot.analysis import blame, critical_path, diff, plot
 from novacron.boot.report import Report, ReportError
 from novacron.boot.report_store import ReportStore
 
-main_choices: Final = ("blame", "critical-path", "plot", "json", "diff")
-"""The values of ``--analyze``."""
+main_choices: Final = ("blame", "critical-path", "plot", "json", "diff")  # of ``--analyze``
 
 
 def render(kind: str, *reports: Report, as_json: bool = False) -> str:

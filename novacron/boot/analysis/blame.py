@@ -31,10 +31,9 @@ class Blame:
         self.work: Final = sum(
             end - attempt["start"] for end, attempt in zip(ended, attempts, strict=True)
         )
-        self.sleep: Final = sum(
+        self.sleep: Final = sum(  # between attempts
             max(0.0, later["start"] - end) for end, later in zip(ended, attempts[1:], strict=False)
         )
-        """Between attempts."""
         rest = max(0.0, (finish_time(record) or ended[-1]) - ended[-1])
         self.fallback: Final = rest if record["fallback"] else 0.0
         """From the last failed attempt to serving on the fallback."""
@@ -50,6 +49,7 @@ class Blame:
         return self.work + self.sleep + self.fallback
 
     def as_json(self) -> dict[str, Any]:
+        """Return the component's startup times as a JSON-serializable dict."""
         return {
             "name": self.name,
             "phase": self.phase,
@@ -70,6 +70,7 @@ def blame(report: Report) -> list[Blame]:
 
 
 def as_json(report: Report) -> dict[str, Any]:
+    """Return each component's startup time, slowest first, as a JSON-serializable dict."""
     return {
         "boot_id": report.boot_id,
         "seconds": report.seconds,
@@ -78,6 +79,7 @@ def as_json(report: Report) -> dict[str, Any]:
 
 
 def as_text(report: Report) -> str:
+    """Format a table of each component's startup time, slowest first."""
     entries = blame(report)
     rows = [
         (

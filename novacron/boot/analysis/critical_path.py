@@ -35,6 +35,7 @@ class Step(Record):
 
     @property
     def seconds(self) -> float:
+        """The duration of the step."""
         return self.end - self.start
 
     def as_json(self) -> dict[str, Any]:
@@ -113,6 +114,7 @@ def efficiency(report: Report) -> float | None:
 
 
 def as_json(report: Report) -> dict[str, Any]:
+    """Return a boot's critical path and parallel efficiency as a JSON-serializable dict."""
     path = steps(report)
     return {
         "boot_id": report.boot_id,
@@ -127,6 +129,7 @@ def as_json(report: Report) -> dict[str, Any]:
 
 
 def as_text(report: Report) -> str:
+    """Format a boot's critical path as a table, followed by its parallel efficiency."""
     path = steps(report)
     total = sum(step.seconds for step in path)
     # Hide tiny waits between components, which are just event loop latency.
@@ -181,12 +184,14 @@ def _describe_step(step: Step) -> str:
 
 
 def _explained_fraction(path: list[Step]) -> float:
+    """Return the fraction of the critical path's time that the boot report accounts for."""
     total = sum(step.seconds for step in path)
     missing = sum(step.seconds for step in path if step.kind == "unexplained")
     return 1.0 - missing / total if total else 1.0
 
 
 def _describe_checkpoints(report: Report, start: float, end: float) -> str:
+    """List the boot checkpoints written between *start* and *end*, with their durations."""
     written = [
         f"checkpoint {record['name']} {duration(record['took'])}"
         for record in report.checkpoints

@@ -88,6 +88,7 @@ def _timings(report: Report) -> dict[str, dict[str, tuple[float | None, str]]]:
 
 
 def as_json(before: Report, after: Report) -> dict[str, Any]:
+    """Return the differences between two boots as a JSON-serializable dict."""
     compared = changes(before, after)
     return {
         "before": before.boot_id,
@@ -98,6 +99,7 @@ def as_json(before: Report, after: Report) -> dict[str, Any]:
 
 
 def as_text(before: Report, after: Report) -> str:
+    """Format a table of the timing and state differences between two boots."""
     compared = changes(before, after)
     lines = [f"before: {heading(before)}", f"after:  {heading(after)}", ""]
     shown = [change for change in compared if change.kind != "component" or change.flags]
@@ -130,6 +132,7 @@ def _is_slower(reference: float, value: float) -> bool:
 
 
 def _boot_outcome(report: Report) -> str:
+    """Return whether the boot ended ``failed``, ``degraded`` or ``ready``."""
     if report.failure is not None:
         return "failed"
     return "degraded" if report.data["degraded"] else "ready"
@@ -153,6 +156,7 @@ def _format_delta(change: Change) -> str:
 
 
 def _describe_flag(change: Change, flag: str) -> str:
+    """Format a flag of a boot comparison, showing a state change as ``old -> new``."""
     if flag == "state":
         return f"{change.before_state} -> {change.after_state}"
     return flag

@@ -18,17 +18,16 @@ from novacron.security.pki.trust_bundle import SETTLED
 
 
 class AuthorityRecords(Record):
+    """A CA key holder's records: tokens by id, certificates and revocations by serial."""
+
     tokens: Mapping[str, JoinToken] = {}
-    """By id."""
     certificates: Mapping[str, Issued] = {}
-    """By serial."""
     revocations: Mapping[str, Revoked] = {}
-    """By serial."""
-    reports: Mapping[str, NodeReport] = {}
-    """By node id; only during a rotation."""
+    reports: Mapping[str, NodeReport] = {}  # by node id; only during a rotation
 
 
 def merge_certificate(known: Issued | None, other: Issued) -> Issued:
+    """Merge two ledger entries for one certificate; the earliest revocation wins."""
     if known is None:
         return other
     revoked = min(

@@ -28,8 +28,7 @@ from novacron.security.pki.inspection import (
 )
 from novacron.security.pki.names import MAX_NAMES
 
-MAX_CSR_BYTES = 16 * 1024
-"""A CSR with sixteen names is about 1 KiB."""
+MAX_CSR_BYTES = 16 * 1024  # a CSR with sixteen names is about 1 KiB
 _HOST = re.compile(
     r"(?=.{1,253}$)(?:[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?\.)*[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
 )

@@ -44,8 +44,7 @@ _ENTRIES = Gauge("novacron_revoked_certificates", "Certificates on the revocatio
 
 
 class Revoked(Record):
-    at: float
-    """Seconds since the epoch."""
+    at: float  # seconds since the epoch
     reason: str
     """The RFC 5280 reason, such as ``keyCompromise``; empty if unspecified."""
 
@@ -58,8 +57,7 @@ class RevocationList(Record):
     """A verified CRL. The empty one has number 0."""
 
     number: int
-    entries: Mapping[str, Revoked]
-    """By serial, hexadecimal."""
+    entries: Mapping[str, Revoked]  # by hexadecimal serial
     pem: bytes
 
 
@@ -67,11 +65,7 @@ EMPTY_CRL: Final = RevocationList(0, {}, b"")
 
 
 def verify_crl(data: bytes, roots: Sequence[x509.Certificate]) -> RevocationList:
-    """Parse a PEM CRL and verify its signature against *roots*.
-
-    Raises:
-      RevocationListError: The CRL is corrupt, untrusted or too large.
-    """
+    """Parse a PEM CRL and verify its signature against *roots*, or raise RevocationListError."""
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import Encoding
 
@@ -188,14 +182,10 @@ class Revocations:
     def open_blocking(
         self, authorities: Sequence[str], roots: Callable[[], Sequence[x509.Certificate]]
     ) -> list[str]:
-        """Load the CRL from disk, and return warnings for the operator.
+        """Load the CRL from disk, and return warnings for the operator. Raises StorageFailedError.
 
-        Args:
-          authorities: The key hashes of the trusted CAs.
-          roots: Loads the CA certificates when a signature must be verified.
-
-        Raises:
-          StorageFailedError: A disk error occurred.
+        *authorities* are the key hashes of the trusted CAs; *roots* loads their certificates when a
+        signature must be verified.
         """
         self._authorities, self._roots = tuple(authorities), roots
         self._set_current(EMPTY_CRL, None)
@@ -288,6 +278,7 @@ class Revocations:
             }
 
     def _save_dropped_entries(self, newer: RevocationList) -> None:
+        """Persist the revocations that the *newer* CRL omits, so that they stay in force."""
         known = {**self._earlier, **self.current.entries}
         dropped = [(serial, each) for serial, each in known.items() if serial not in newer.entries]
         earlier = dict(sorted(dropped, key=lambda item: item[1].at)[-MAX_CRL_ENTRIES:])
@@ -300,8 +291,6 @@ class Revocations:
         self.current, self._stamp = found, stamp
         _NUMBER.set(found.number)
         _ENTRIES.set(len(found.entries))
-
-    # --- Verification cache ---------------------------------------------------------------------
 
     def _digest(self, data: bytes) -> str:
         return hashlib.sha256(data + ",".join(self._authorities).encode()).hexdigest()

@@ -56,6 +56,7 @@ class NodeState(Record):
     """Why the node is not ready for the next step; empty if it is."""
 
     def describe(self) -> dict[str, Any]:
+        """Return the node's progress in the CA rotation as a JSON-serializable dict."""
         return {**self._asdict(), "valid_until": documents.format_time(self.valid_until)}
 
 
@@ -67,10 +68,8 @@ class Progress(Record):
     """
     number: int
     cluster: str
-    old: str
-    """The old CA's key hash."""
-    new: str
-    """The new CA's key hash; empty before there is one."""
+    old: str  # the old CA's key hash
+    new: str  # the new CA's key hash; empty before there is one
     nodes: tuple[NodeState, ...]
 
     @property
@@ -80,9 +79,11 @@ class Progress(Record):
 
     @property
     def lagging_nodes(self) -> list[NodeState]:
+        """The nodes that are not ready for the next step of the CA rotation."""
         return [node for node in self.nodes if node.lacks]
 
     def describe(self) -> dict[str, Any]:
+        """Return the CA rotation's stage, next command and node states as a JSON-serializable dict."""
         return {
             "stage": self.stage,
             "roots": self.number,
@@ -105,9 +106,8 @@ class Rotation:
         self._now = issuer.now
         self.status = RotationStatus(issuer.directory)
 
-    # --- Progress -------------------------------------------------------------------------------
-
     def progress(self) -> Progress:
+        """Return the stage of the CA rotation and the readiness of each node."""
         bundle = self._bundle()
         roots = self._authority.hashes()
         stage, old, new = "none", roots[0], ""
@@ -134,6 +134,7 @@ class Rotation:
         return next(iter(sorted(self._authority.successors())), None)
 
     def _node_states(self, stage: str, number: int, new: str) -> tuple[NodeState, ...]:
+        """Return each node's readiness for the next rotation step, from its latest report."""
         if stage not in (BEGUN, ISSUING):
             return ()
         now, reports = self._now(), self.status.read()
@@ -161,8 +162,6 @@ class Rotation:
                 found.append(NodeState(node_id, roots, certificate, entry.not_after, lacks))
         return tuple(found)
 
-    # --- Steps ----------------------------------------------------------------------------------
-
     @contextmanager
     def _locked_at_stage(self, *stages: str, step: str) -> Iterator[Progress]:
         """Lock ``ca.pem``, and raise RotationError unless the rotation is at one of *stages*."""
@@ -177,11 +176,7 @@ class Rotation:
             yield progress
 
     def begin(self) -> Progress:
-        """Generate the new CA key and trust both CAs (idempotent).
-
-        Raises:
-          RotationError: The rotation is at a later stage.
-        """
+        """Generate the new CA key and trust both CAs (idempotent); RotationError if past that."""
         with self._locked_at_stage("none", "beginning", BEGUN, step=BEGIN) as progress:
             if progress.stage == BEGUN:
                 return progress
@@ -199,11 +194,7 @@ class Rotation:
         return self.progress()
 
     def issue(self) -> Progress:
-        """Make the new CA the issuer (idempotent).
-
-        Raises:
-          RotationError: The rotation has not begun, or has finished.
-        """
+        """Make the new CA the issuer (idempotent); RotationError unless a rotation is running."""
         with self._locked_at_stage(BEGUN, ISSUING, step=ISSUE) as progress:
             if progress.stage == BEGUN:
                 authority, now = self._authority, self._now()

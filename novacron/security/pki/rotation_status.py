@@ -17,8 +17,7 @@ class NodeReport(Record):
     """The number of the node's trust bundle."""
     issuer: str
     """The key hash of the CA that issued the reporting certificate."""
-    at: float
-    """Seconds since the epoch."""
+    at: float  # seconds since the epoch
 
     def supersedes(self, before: NodeReport | None, issuing: str) -> bool:
         """Return whether this report is newer than *before*.

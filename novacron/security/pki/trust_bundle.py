@@ -23,16 +23,12 @@ if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 
-BEGUN: Final = "begun"
-"""Both CAs are trusted; the old one issues."""
-ISSUING: Final = "issuing"
-"""Both CAs are trusted; the new one issues."""
-SETTLED: Final = "settled"
-"""Only one CA is trusted."""
+BEGUN: Final = "begun"  # both CAs are trusted; the old one issues
+ISSUING: Final = "issuing"  # both CAs are trusted; the new one issues
+SETTLED: Final = "settled"  # only one CA is trusted
 STAGES: Final = (BEGUN, ISSUING, SETTLED)
 
-MAX_BUNDLE_BYTES: Final = 64 * 1024
-"""A bundle with two roots and a handover is about 4 KiB."""
+MAX_BUNDLE_BYTES: Final = 64 * 1024  # two roots and a handover take about 4 KiB
 MAX_FORMER_CAS: Final = 32
 _BEGIN: Final = b"-----BEGIN NOVACRON ROOTS-----\n"
 _END: Final = b"-----END NOVACRON ROOTS-----\n"
@@ -43,8 +39,7 @@ _SIGNATURE_CONTEXT: Final = b"novacron: the authorities that a cluster trusts\0"
 class TrustBundle(Record):
     number: int
     stage: str
-    made: float
-    """Seconds since the epoch."""
+    made: float  # seconds since the epoch
     cluster: str
     """The first CA's key hash: the permanent cluster id, used to tag databases and cache keys."""
     roots: tuple[str, ...]
@@ -66,6 +61,7 @@ class TrustBundle(Record):
         return self.handover if now < self.handover_ends else ""
 
     def signed_text(self) -> bytes:
+        """Return the bytes that the bundle's signatures cover."""
         body = self._asdict()
         del body["signatures"]
         return _SIGNATURE_CONTEXT + canonical_json(body)
@@ -88,11 +84,7 @@ class TrustBundle(Record):
 
 
 def read(data: bytes, where: str = "the trust bundle") -> TrustBundle | None:
-    """Parse the trust bundle in *data* without verifying it; return None if there is none.
-
-    Raises:
-      TrustBundleError: The bundle is corrupt.
-    """
+    """Parse the trust bundle in *data*, if any, without verifying it. Raises TrustBundleError."""
     if b"NOVACRON ROOTS" not in data:
         return None
     text, end, _ = data.partition(_BEGIN)[2].partition(_END)
