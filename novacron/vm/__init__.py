@@ -1,4 +1,1 @@
-"""Virtual machines of this host: QEMU, images, disks, networks, snapshots.
-
-Knows nothing of tasks, policies and other nodes; :mod:`novacron.orchestration` does.
-"""
+"""VMs of this host: QEMU, images, disks, networks, snapshots. No tasks, policies or peers."""

@@ -47,9 +47,6 @@ REGULAR_TYPES = (tarfile.REGTYPE, tarfile.AREGTYPE)
 Send = Callable[[bytes], Awaitable[None]]
 
 
-# --- Writing ---------------------------------------------------------------------------------------
-
-
 async def export(
     pools: Pools,
     vm: Vm,
@@ -61,9 +58,7 @@ async def export(
 ) -> str:
     """Stream the archive of *vm* and return its SHA-256. Nothing may write to its volumes.
 
-    Args:
-      images: By id; at least its kernel and initrd.
-      state: The content of its state files, by name.
+    *images* (by id) includes its kernel and initrd; *state* has its state files' content by name.
 
     Raises:
       VmCapacityError: there is too little space to compress a disk.
@@ -199,9 +194,6 @@ def _read_and_hash(file: BinaryIO, size: int, digest: Any) -> bytes:
     return data
 
 
-# --- Reading ---------------------------------------------------------------------------------------
-
-
 class Unpacked(Record):
     machine: Vm
     """Under its new id, with its files in place."""
@@ -243,8 +235,7 @@ async def unpack(
 ) -> Unpacked:
     """Create the VM *id* in *pool* from a received archive, which is then removed.
 
-    Args:
-      adapt: Modifies or rejects the VM before anything is extracted. It gets the original's instance id.
+    *adapt* modifies or rejects the VM, with the original's instance id, before any extraction.
 
     Raises:
       VmInvalidError: the archive is corrupt or not a VM export.
@@ -277,8 +268,7 @@ async def unpack(
 
 class _Contents(Record):
     machine: Vm
-    members: Mapping[str, tuple[int, int]]
-    """Offset and size by member name."""
+    members: Mapping[str, tuple[int, int]]  # offset and size by member name
     sums: Mapping[str, str]
 
 
@@ -401,10 +391,7 @@ async def _extract(
 def _relocate_vm(
     contents: _Contents, pool: Pool, id: str, name: str
 ) -> tuple[Vm, dict[str, Image]]:
-    """Return the archived VM as *id* in *pool*, and its media images by member name.
-
-    No file name or image id from the archive is used.
-    """
+    """Return the archived VM as *id* in *pool*, and its images by member, all with new file names."""
     original = contents.machine
 
     def image(member: str, use: str, kind: Literal["iso", "boot"]) -> Image:

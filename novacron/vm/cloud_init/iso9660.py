@@ -1,7 +1,4 @@
-"""A minimal ISO 9660 writer with Joliet names: a few files in one directory. Pure.
-
-Sufficient for a cloud-init seed, and saves the host a dependency.
-"""
+"""A minimal, pure ISO 9660 writer with Joliet names: one directory, enough for a cloud-init seed."""
 
 from __future__ import annotations
 

@@ -84,6 +84,7 @@ def check_user_data(data: bytes | str) -> str:
 
 
 def instance_id(vm: Vm) -> str:
+    """Return the VM's cloud-init instance id, by default its own id."""
     return vm.instance_id or vm.id
 
 
@@ -121,10 +122,7 @@ def seed_image(machine: Vm) -> bytes:
 
 
 async def write_seed(pool: Pool, machine: Vm) -> tuple[str, int]:
-    """Create or replace the VM's seed ISO; return its path relative to *pool*, and its size.
-
-    Raises VmInvalidError: the user data is invalid.
-    """
+    """Write the VM's seed ISO; return its path in *pool* and size. Raises as :func:`seed_image`."""
     file = f"{directory_of(machine.id)}/seed.iso"
     image = seed_image(machine)
     async with creating(pool, file, replace=True) as path:
@@ -133,6 +131,7 @@ async def write_seed(pool: Pool, machine: Vm) -> tuple[str, int]:
 
 
 def _merged_user_data(machine: Vm) -> bytes:
+    """Return the operator's cloud-init user data combined with our SSH keys and agent setup."""
     ours: dict[str, Any] = {
         # On a conflict the operator's value wins; lists are concatenated.
         "merge_how": [

@@ -9,9 +9,7 @@ from novacron.vm.errors import VmInvalidError
 def read_text(data: bytes | str, what: str) -> str:
     """Decode UTF-8 or UTF-16 text, strip the byte order mark and normalise line endings.
 
-    *what* names the action for errors, as in "use the user data".
-
-    Raises VmInvalidError: *data* is binary or in another encoding.
+    Raises VmInvalidError ("cannot *what*"): *data* is binary or in another encoding.
     """
     if isinstance(data, str):
         text = data

@@ -1,4 +1,1 @@
-"""The virtual hardware of a VM, one module for each type of device.
-
-A new type subclasses :class:`device.Device`, and gets a line in :mod:`registry`.
-"""
+"""A VM's virtual hardware. Each type subclasses :class:`device.Device`, listed in :mod:`registry`."""

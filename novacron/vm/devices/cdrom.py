@@ -25,6 +25,7 @@ def cdrom_disk(iso: Image) -> Disk:
 
 
 def with_iso(drive: Disk, iso: Image) -> Disk:
+    """Return the CD-ROM *drive* with *iso* inserted."""
     medium = {"pool": iso.pool, "file": image_file(iso), "size_bytes": iso.size_bytes}
     return drive.model_copy(update=medium | {"format": "raw", "image": iso.id, "ejected": False})
 

@@ -1,4 +1,4 @@
-"""The interface of a device: all that starting, copying and migrating a VM need to know about it."""
+"""The device interface that starting, copying and migrating a VM use."""
 
 from __future__ import annotations
 
@@ -20,8 +20,7 @@ class LaunchContext(Record):
     """The host on which a VM is about to start."""
 
     qemu_version: tuple[int, int]
-    accelerator: str
-    """kvm or tcg."""
+    accelerator: str  # kvm or tcg
     pools: Pools
     images: Mapping[str, Image]
     """By id; at least those that the VM requires."""
@@ -35,8 +34,7 @@ class StateFile(Record):
     node: str
     """QEMU's block node, through which a live migration mirrors it."""
     pool: str
-    file: str
-    """Relative to the pool."""
+    file: str  # relative to the pool
 
 
 class Sandbox(Record):
@@ -85,6 +83,7 @@ class Device(ABC):
         return ()
 
     def state_files(self, vm: Vm) -> Sequence[StateFile]:
+        """Return the files in which QEMU keeps the device's state; none by default."""
         return ()
 
     def migration_blocker(self, known_images: Container[str]) -> str:

@@ -1,4 +1,4 @@
-"""What the entries of a VM's ``disks`` have in common: a block node, and a frontend that the guest sees."""
+"""The base of a VM's drives: a QEMU block node, and a frontend device that the guest sees."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from novacron.vm.storage.drivers import driver_for
 from novacron.vm.storage.pools import Pools
 
 SERIAL_CHARACTERS = 20
-"""The length of a virtio disk's serial number."""
 
 
 class Drive(Device):

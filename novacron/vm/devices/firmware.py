@@ -37,9 +37,11 @@ class Uefi(Device):
         return [("blockdev", as_json(code)), ("blockdev", as_json(variables))]
 
     def state_files(self, vm: Vm) -> Sequence[StateFile]:
+        """Return the file that holds the VM's UEFI variables."""
         return [_variables_file(vm)]
 
     async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
+        """Create the VM's UEFI variables file from the host's template."""
         if vm.pool not in skip_pools:
             template = await trio.Path(find_uefi_files()[1]).read_bytes()
             await driver_for(pools, vm.pool).write_file(_variables_file(vm).file, template)

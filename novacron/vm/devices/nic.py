@@ -33,6 +33,7 @@ class VirtioNic(Device):
         return [self._nic.slot]
 
     async def open_descriptor(self, bridges: Bridges) -> int | None:
+        """Open a TAP device on the NIC's bridge; None for a user-mode NIC."""
         return None if self._bridge is None else await bridges.open_tap(self._bridge)
 
     def options(

@@ -1,4 +1,4 @@
-"""Which devices a spec describes, and what all of them need together."""
+"""Builds a VM's devices from its spec, and combines their requirements."""
 
 from __future__ import annotations
 
@@ -39,6 +39,7 @@ def devices_of(hardware: Hardware) -> Iterator[Device]:
 
 
 def drive_of(disk: Disk) -> Drive:
+    """Return the device object for an entry of a VM's ``disks``."""
     return _DRIVES[disk.kind](disk)
 
 
@@ -69,6 +70,7 @@ def with_image(vm: Vm, replaced_id: str, image: Image) -> Vm:
 
 
 def state_files(vm: Vm) -> list[StateFile]:
+    """Return the device state files of *vm*, such as its UEFI variables."""
     return [file for device in devices_of(vm) for file in device.state_files(vm)]
 
 
@@ -105,6 +107,7 @@ async def create_files(pools: Pools, vm: Vm, skip_pools: Collection[str] = ()) -
 
 
 def device_options(vm: Vm, context: LaunchContext) -> DeviceOptions:
+    """Return the QEMU command-line options for all devices of *vm*."""
     devices = list(devices_of(vm))
     descriptors = itertools.count(FIRST_DEVICE_DESCRIPTOR)
     return DeviceOptions(

@@ -37,5 +37,6 @@ class CloudInitSeed(VirtioDrive):
         return seed_disk(vm_id, pool)
 
     async def create_files(self, vm: Vm, pools: Pools, skip_pools: Collection[str]) -> None:
+        """Write the VM's cloud-init seed ISO, unless its pool is skipped."""
         if self.disk.pool not in skip_pools:
             await write_seed(pools.get(self.disk.pool), vm)

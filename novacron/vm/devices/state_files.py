@@ -1,7 +1,4 @@
-"""Copies of a VM's state files, such as its UEFI variables.
-
-*copies* maps the name of a state file to a file in the VM's pool, as ``Snapshot.state_files`` does.
-"""
+"""Copies of a VM's state files. *copies* maps a state file's name to a file in the VM's pool."""
 
 from __future__ import annotations
 
@@ -32,7 +29,7 @@ def snapshot_copies(vm: Vm, snapshot_id: str) -> dict[str, str]:
 
 
 def as_saved(vm: Vm, copies: Mapping[str, str]) -> list[StateFile]:
-    """Return the VM's state files, pointing at *copies* where one exists (old snapshots have none)."""
+    """Return the VM's state files, pointing at *copies* where one exists (not in old snapshots)."""
     return [file._replace(file=copies.get(file.name, file.file)) for file in state_files(vm)]
 
 
@@ -72,7 +69,7 @@ async def write_all(pools: Pools, vm: Vm, contents: Mapping[str, bytes]) -> None
 
 
 async def read(pools: Pools, file: StateFile) -> bytes:
-    """Return the content of a state file. Raises VmNotFoundError, VmError."""
+    """Return the content of a VM state file. Raises VmNotFoundError, VmError."""
     path = pools.get(file.pool).path_of(file.file)
     try:
         return await trio.to_thread.run_sync(_read_stable, path)
@@ -86,7 +83,7 @@ async def read(pools: Pools, file: StateFile) -> bytes:
 
 
 async def write(pools: Pools, file: StateFile, content: bytes) -> None:
-    """Create or replace *file* atomically. Raises VmCapacityError, VmError."""
+    """Atomically write a VM state file. Raises VmCapacityError, VmError."""
     await driver_for(pools, file.pool).write_file(file.file, content)
 
 
