@@ -1,4 +1,7 @@
-"""Generates the man page ``docs/reference/novacron.1``: ``python -m novacron.cli.man_page``."""
+"""Generates the man page ``docs/reference/novacron.1`` from the argument parsers.
+
+Run ``python -m novacron.cli.man_page`` to rewrite it. Packages install it in ``share/man/man1``.
+"""
 
 from __future__ import annotations
 
