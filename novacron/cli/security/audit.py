@@ -38,6 +38,7 @@ MAX_PAGE_RECORDS = 500
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron audit`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "audit",

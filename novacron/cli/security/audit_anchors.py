@@ -103,12 +103,8 @@ def _fetch_anchors(args: argparse.Namespace, node_id: str) -> Any:
 def load_anchors(args: argparse.Namespace, node: StoredNode | None) -> list[AuditCheckpoint] | None:
     """Return the anchors to verify the audit log against, or None without --anchors.
 
-    Args:
-      node: The node that wrote the log; None with --path.
-
-    Raises:
-      ArgumentError: The log's node is unknown.
-      AnchorsInvalidError, ApiError: The anchors cannot be read.
+    *node* wrote the log; it is None with --path. Raises ArgumentError if the log's node is unknown,
+    AnchorsInvalidError or ApiError if the anchors cannot be read.
     """
     if args.anchors is None:
         if args.node:

@@ -32,6 +32,7 @@ _DAY_SECONDS = 86400.0
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron certificate`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "certificate",

@@ -12,6 +12,7 @@ from novacron.security.keys.master_source import KeyReference
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron keys`` command and its actions to the parser."""
     parser = subparsers.add_parser(
         "keys",
         help="Show and rotate the node's encryption keys",
@@ -73,10 +74,7 @@ def register(subparsers: Subparsers) -> None:
         "Rotate the data key or the master key",
         "Create a new data key or, with --master, replace the master key. Data is not re-encrypted, and\na running node picks up the change automatically. With --to, both master keys unlock the keyring\nuntil security.master_key names the new one and the node is reloaded (SIGHUP) or restarted.",
         [
-            (
-                "novacron keys rotate --master",
-                "replace secrets/master.key; back it up again",
-            ),
+            ("novacron keys rotate --master", "replace secrets/master.key; back it up again"),
             (
                 "novacron keys rotate --master --to 'pkcs11:token=novacron;object=master'",
                 "switch to a key in an HSM",

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron pki`` command and its actions to the parser."""
     parser = subparsers.add_parser(
         "pki",
         help="Create, show and rotate the cluster's CA",

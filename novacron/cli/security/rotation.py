@@ -15,12 +15,11 @@ from novacron.cli.stored import StoredNode, Subparsers, add_action, parse_durati
 if TYPE_CHECKING:
     from novacron.security.pki.rotation import Progress, Rotation
 
-POLL_INTERVAL_SECONDS = 0.5
-"""For ``status --wait``; nodes report within about two seconds."""
+POLL_INTERVAL_SECONDS = 0.5  # For `status --wait`; nodes report within about two seconds.
 
 
 def register(actions: Subparsers) -> None:
-    """Add the ``pki rotate`` subcommands."""
+    """Add the ``novacron pki rotate`` subcommands to the parser."""
     parser = actions.add_parser(
         "rotate",
         help="Replace the CA key without downtime",

@@ -28,11 +28,11 @@ from novacron.cli.stored import (
 from novacron.errors import ApiError
 
 _PUBLISH_TIMEOUT_SECONDS = 5.0
-_RESERVED_BYTES = 512
-"""The longest token, a join token, has 136 bytes."""
+_RESERVED_BYTES = 512  # The longest token, a join token, has 136 bytes.
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron token`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "token",
@@ -234,10 +234,8 @@ def list_tokens(args: argparse.Namespace) -> int:
 def rotate_token(args: argparse.Namespace) -> int:
     with _secret_writer(args.output) as write:
         if args.cluster:
-            route, request = (
-                _token_path(args.id) + "/rotate",
-                {"grace": args.grace, "ttl": args.ttl},
-            )
+            route = _token_path(args.id) + "/rotate"
+            request = {"grace": args.grace, "ttl": args.ttl}
             secret = client_for(args).post(route, request, "rotate the token")["secret"]
         else:
             node = StoredNode(args, change=True)
@@ -332,10 +330,7 @@ def _token_path(id: str) -> str:
 
 @contextlib.contextmanager
 def _secret_writer(path: str | None) -> Iterator[Callable[[str], object]]:
-    """Yield a function that writes a secret to the new file *path*, if one is given.
-
-    Space is reserved first, so that a full disk cannot lose the only valid secret.
-    """
+    """Yield a writer of a secret to *path*, if given; reserve space lest a full disk lose it."""
     if not path:
         yield lambda secret: None
         return
