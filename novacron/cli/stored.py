@@ -126,6 +126,7 @@ class StoredNode:
         return keyring
 
     def tokens(self) -> Tokens:
+        """Open the node's API token store."""
         from novacron.security.access.tokens import Tokens
 
         tokens = Tokens(self.directory)
@@ -133,6 +134,7 @@ class StoredNode:
         return tokens
 
     def join_tokens(self) -> JoinTokens:
+        """Open the node's store of single-use tokens for joining the cluster."""
         from novacron.security.pki.join_tokens import JoinTokens
 
         return JoinTokens(self.directory)

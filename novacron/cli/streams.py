@@ -23,11 +23,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-OPEN_TIMEOUT_SECONDS = 15.0
-"""Covers the connection, TLS and the WebSocket handshake."""
+OPEN_TIMEOUT_SECONDS = 15.0  # Covers the connection, TLS and the WebSocket handshake.
 CLOSE_TIMEOUT_SECONDS = 2.0
-PING_INTERVAL_SECONDS = 20.0
-"""Shorter than the idle timeout of NAT routers and firewalls."""
+PING_INTERVAL_SECONDS = 20.0  # Shorter than the idle timeout of NAT routers and firewalls.
 MAX_RECEIVE_BYTES = 16 * 1024 * 1024
 READ_BYTES = 256 * 1024
 
@@ -146,11 +144,7 @@ def _error_from_problem(problem: dict[str, Any], what: str) -> ApiError:
 
 @asynccontextmanager
 async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator[Stream]:
-    """Open the WebSocket at ``/api/v1/<path>``; *what* names it in error messages.
-
-    Raises:
-      ApiError: The node is unreachable, or rejects or does not support the stream.
-    """
+    """Open the WebSocket at ``/api/v1/<path>``, or raise ApiError; *what* names it in errors."""
     import trio
     from trio_websocket import ConnectionRejected, wrap_client_stream
 

@@ -10,8 +10,7 @@ from typing import Final, Literal
 from novacron import installation, rights
 from novacron.errors import BootError, UnavailableError
 
-TIMEOUT_SECONDS: Final = 600.0
-"""systemd has its own limits, which a booting node extends."""
+TIMEOUT_SECONDS: Final = 600.0  # systemd has its own limits, which a booting node extends.
 
 
 class ServiceError(BootError, UnavailableError):

@@ -32,8 +32,7 @@ ENDED = frozenset({"done", "failed", "cancelled"})
 SHORT_ID_LENGTH = 8
 _FAILURE_FIELDS = {"node.undrain": "stayed", "cluster.rebalance": "failed"}
 
-QUIET_SECONDS = 0.4
-"""The delay before a progress bar appears; most tasks finish sooner."""
+QUIET_SECONDS = 0.4  # The delay before a progress bar appears; most tasks finish sooner.
 LONG_POLL_SECONDS = 5.0
 
 
@@ -90,10 +89,8 @@ class TaskRunner:
     ) -> int:
         """Start the tasks, wait for them, print each result, and return the exit status.
 
-        Args:
-          summarize: Formats the result line of a finished task.
-          several: The command takes several names: a rejected request does not stop the others, and
-            ``--json`` prints a list.
+        *summarize* formats a finished task's result line. With *several* (the command takes several
+        names), a rejected request does not stop the others, and ``--json`` prints a list.
         """
         tasks: list[Task] = []
         refused = False

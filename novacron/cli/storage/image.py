@@ -32,6 +32,7 @@ from novacron.errors import ApiError
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron image`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "image",

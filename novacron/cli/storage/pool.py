@@ -13,6 +13,7 @@ from novacron.cli.task_progress import EXIT_FAILED
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron pool`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "pool",

@@ -22,6 +22,7 @@ from novacron.cli.vm.arguments import parse_name
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron replica`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "replica",

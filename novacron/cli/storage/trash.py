@@ -31,6 +31,7 @@ from novacron.cli.vm.arguments import parse_name
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron trash`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "trash",

@@ -25,10 +25,9 @@ REFERENCE = r"[A-Za-z0-9._-]{1,128}(@[A-Za-z0-9._-]+)?"
 
 
 def open_file(text: str, action: str) -> tuple[BufferedReader, int]:
-    """Open the file or block device *text* for reading, and return it with its size.
+    """Open the non-empty file or block device *text* for reading, and return it with its size.
 
-    Raises:
-      ArgumentError: It is unreadable or empty. *action* completes "cannot" in the message.
+    Raises ArgumentError, in whose message *action* completes "cannot".
     """
     path = Path(text).expanduser()
     why, remedy = "", "check the path"
@@ -59,12 +58,8 @@ def open_file(text: str, action: str) -> tuple[BufferedReader, int]:
 def upload(work: TaskRunner, path: str, query: Mapping[str, object], text: str) -> Task:
     """Upload the file *text* to the API path *path*, and return the task that processes it.
 
-    Args:
-      query: Query parameters; empty ones are omitted.
-
-    Raises:
-      ArgumentError: The file is unreadable.
-      ApiError: The node rejects the upload.
+    Empty *query* parameters are omitted. Raises ArgumentError if the file is unreadable, ApiError
+    if the node rejects it.
     """
     file, length = open_file(text, "send")
     with file:
@@ -88,9 +83,7 @@ def upload_image(work: TaskRunner, query: Mapping[str, object], text: str) -> Ta
 def resolve_image(work: TaskRunner, text: str, kind: str) -> str:
     """Resolve an image name or local file to an image, uploading the file if it is new.
 
-    Raises:
-      ArgumentError: *text* is neither a file nor a valid image name.
-      ApiError: The node rejects the upload.
+    Raises ArgumentError if *text* is neither, ApiError if the node rejects the upload.
     """
     from novacron.vm.storage.images.store import KNOWN_SUFFIXES, name_from_source
 

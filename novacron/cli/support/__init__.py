@@ -15,6 +15,7 @@ from novacron.text import format_size
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron support bundle`` command to the parser."""
     examples = [("novacron support bundle", "writes novacron-support-TIME.tar.gz here")]
     actions = add_group(
         subparsers,

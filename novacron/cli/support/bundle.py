@@ -73,8 +73,7 @@ class Bundle:
     def __init__(self) -> None:
         self.files: dict[str, str] = {}
         self.missing: dict[str, str] = {}
-        self.interrupted = False
-        """Whether the node became unreachable partway through."""
+        self.interrupted = False  # Whether the node became unreachable partway through.
 
     def add(self, name: str, content: Any) -> None:
         self.files[name] = json.dumps(scrub(content), indent=2) + "\n"
@@ -106,6 +105,7 @@ class Bundle:
         self.missing[part] = scrub(why)
 
     def manifest(self) -> dict[str, Any]:
+        """Return the names of the included files, and why each missing part is missing."""
         return {"files": sorted(self.files), "missing": self.missing}
 
     def write(self, path: Path, folder: str) -> None:

@@ -19,6 +19,7 @@ from novacron.cli.vm import (
 
 
 def register(subparsers: Subparsers) -> None:
+    """Add the ``novacron vm`` command and its actions to the parser."""
     actions = add_group(
         subparsers,
         "vm",
