@@ -21,6 +21,7 @@ class Placed(Record):
 
     need: Need
     host: int
+    """Index in :attr:`Fleet.hosts`."""
 
 
 class Step(Record):

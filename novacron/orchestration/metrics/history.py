@@ -25,7 +25,9 @@ class _Series:
     def __init__(self, means: array[float], last: int = 0, samples: int = 0) -> None:
         self.means = means
         self.last = last
+        """Number of the newest step since the epoch."""
         self.samples = samples
+        """The number of samples in the newest step."""
 
     def add(self, step: int, value: float) -> None:
         if step != self.last:
