@@ -123,6 +123,7 @@ class NodePeers:
     async def request(
         self, node: str, method: str, body: JsonObject, *, within: float = TIMEOUT_SECONDS
     ) -> JsonObject:
+        """Send a request to a peer and return its response; its errors are raised here."""
         session = self._network.session(node) or await self._network.reach(node)
         try:
             response = await session.request(
