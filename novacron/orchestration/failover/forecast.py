@@ -218,11 +218,7 @@ class Forecast:
                 found[id] = Outcome(node=names[target])
             else:
                 why = "; ".join(sorted(f"{names[node]}: {why}" for node, why in reasons.items()))
-                nobody = (
-                    "no node with its replica"
-                    if vm.get("no node with a replica")
-                    else "no other node"
-                )
+                nobody = "no node with its replica" if vm.get("replica") else "no other node"
                 found[id] = Outcome(why=why or f"{nobody} is up")
         return found
 
