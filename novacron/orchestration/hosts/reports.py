@@ -48,13 +48,12 @@ class Reports:
         self._own = prefix_of(neighbours.own.id)
 
     async def run(self) -> None:
+        """Publish this node's host and VM reports, and receive those of other nodes."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._publish_loop)
             while True:
                 with suppress(StateCompactedError):
                     await self._watch_reports()
-
-    # --- This node -------------------------------------------------------------------------------
 
     async def _publish_loop(self) -> None:
         """Publish VMs on each event, and all periodically: some fields change without an event."""
@@ -116,8 +115,6 @@ class Reports:
     async def _read_records(self, node: str) -> dict[str, bytes]:
         listing = await self._store.list(prefix_of(node), "eventual")
         return {entry.key.removeprefix(prefix_of(node)): entry.value for entry in listing.entries}
-
-    # --- Other nodes ------------------------------------------------------------------------------
 
     async def _watch_reports(self) -> None:
         listing = await self._store.list(PREFIX, "eventual")

@@ -176,8 +176,6 @@ class Drains:
             moves[-1] |= await times.estimate(vm.id, node)
         return {"moves": moves}
 
-    # --- Leaving -----------------------------------------------------------------------------------
-
     async def _drain(self, context: TaskContext, arguments: Drain) -> None:
         for_shutdown = arguments.for_shutdown
         pending = self._vms_to_drain(for_shutdown=for_shutdown)
@@ -306,8 +304,6 @@ class Drains:
         view = self._admission.view(self._power.running())
         free = view["memory_limit_bytes"] - view["memory_committed_bytes"]
         return Room(cordoned=view["cordoned"], free_bytes=free)
-
-    # --- Undraining - -------------------------------------------------------------------------------
 
     async def _undrain(self, context: TaskContext, arguments: Undrain) -> None:
         """Ask each node to migrate back the VMs that this node's drain sent to it."""

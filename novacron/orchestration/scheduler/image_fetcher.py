@@ -76,8 +76,6 @@ class ImageFetcher:
         self._unopened: list[str] = []
         SEND.serve(peers, self._serve_send)
 
-    # --- Lookup -------- -------------------------------------------------------------------------
-
     async def required_images(self, request: CreateVm) -> dict[str, HeldImage]:
         """Return the images of a new VM, by field. Raises VmNotFoundError, VmInvalidError."""
         return {
@@ -166,8 +164,6 @@ class ImageFetcher:
             remedy="start one of those nodes, mount the image's shared pool here, or import the image here",
         )
 
-    # --- Fetching --------------------------------------------------------------------------------
-
     async def fetch(
         self, source: Source, caller: str, progress: Callable[..., None] = lambda *told: None
     ) -> None:
@@ -194,8 +190,6 @@ class ImageFetcher:
                     image.name,
                 )
             check_done(await self._tasks.wait_ended(task.id))
-
-    # --- For other nodes ---------------------------------------------------------------------------
 
     async def _serve_send(self, node: str, request: ImageRequest) -> ImageResponse:
         sha256 = request.sha256

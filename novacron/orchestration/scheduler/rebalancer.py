@@ -172,8 +172,6 @@ class Rebalancer:
         result = {"moves": list(moved.values()), "refused": _refusal_reasons(refused)}
         await context.commit(result=result | {"failed": list(failed.values())})
 
-    # --- What to move ----------------------------------------------------------------------------
-
     async def _read_layout(self, request: Rebalance) -> _Layout:
         neighbours = await self._neighbours.query_all()
         own = await self._own.status()
@@ -229,8 +227,6 @@ class Rebalancer:
             if not check["fits"]:
                 raise VmConflictError(check["what"], why=check["why"], remedy=check["remedy"])
         return cost
-
-    # --- Moving ----------------------------------------------------------------------------------
 
     async def _migrate_vm(self, move: _Move, context: TaskContext, principal: Principal) -> str:
         """Migrate a VM; return the error text, or an empty string on success.
