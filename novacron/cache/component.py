@@ -79,6 +79,7 @@ class Cache(DegradableComponent, ObservableComponent):
         self._invalidations.start(nursery)
 
     async def initialize_fallback(self, nursery: trio.Nursery) -> None:
+        """Start the cache in memory only, because Redis is unavailable."""
         self._falls_back = True
         self._invalidations.start(nursery)
 
@@ -91,6 +92,7 @@ class Cache(DegradableComponent, ObservableComponent):
         self._close_if_unused()
 
     async def health_check(self, depth: HealthDepth) -> Health:
+        """Report the cache as degraded while Redis is unusable."""
         if not (self._running or self._falls_back):
             return Health(HealthState.UNKNOWN, "not running")
         if self._redis is None or (error := self._redis.client.error) is None:
@@ -99,6 +101,7 @@ class Cache(DegradableComponent, ObservableComponent):
         return Health(HealthState.DEGRADED, f"{error.what}: {error.why}", details)
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the cache's engine, hit rate and size."""
         if not (self._running or self._falls_back):
             return {}
         return {"engine": self._settings.engine, **self.store.statistics()}

@@ -31,8 +31,7 @@ _log = logging.getLogger("novacron.cache")
 class Invalidations:
     """Calls *forget* with each key that another node has deleted.
 
-    A message is sent once. A node that misses it, or whose release does not know it, sees the change when
-    its entry expires.
+    Messages are sent once: a node that misses one or is too old sees the change at the expiry.
     """
 
     def __init__(self, network: Network, forget: Listener) -> None:

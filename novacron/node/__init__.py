@@ -1,4 +1,1 @@
-"""The node process: its command line, its composition, and the last steps before READY.
-
-It imports every component, unlike :mod:`novacron.boot`, which imports none.
-"""
+"""The node process, which unlike :mod:`novacron.boot` imports every component."""

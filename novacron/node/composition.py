@@ -88,10 +88,7 @@ def engine_options(settings: Settings) -> EngineOptions:
 def resolve(
     loaded: LoadedConfiguration, data: DataDirectory, values: dict[Any, object] | None = None
 ) -> list[Definition]:
-    """Check the dependency graph and construct every component. Raises GraphError.
-
-    Without the engine's *values*, the result can be inspected but not started.
-    """
+    """Construct every component, startable only with the engine's *values*. Raises GraphError."""
     settings = loaded.settings
     inert = EngineView("", os.getpid(), 0.0)
     provided = {type(one): one for one in (loaded, data, settings, *dict(settings).values())}
@@ -100,10 +97,7 @@ def resolve(
 
 
 def check_component_names(loaded: LoadedConfiguration) -> None:
-    """Raise ConfigInvalidError if a configuration key names an unknown component.
-
-    Separate from loading, because the configuration layer does not know the components.
-    """
+    """Raise ConfigInvalidError for a key naming an unknown component, which loading cannot know."""
     boot = loaded.settings.boot
     named: dict[str, Mapping[str, object]] = {
         "criticality": boot.criticality,

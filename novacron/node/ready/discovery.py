@@ -1,7 +1,4 @@
-"""Service discovery: registers this node for other nodes and for the CLI.
-
-The registration is a database row and ``run/node.json``, which holds the pid and addresses.
-"""
+"""Registers this node in the database for peers, and in ``run/node.json`` for the CLI."""
 
 from __future__ import annotations
 
@@ -101,6 +98,7 @@ class Discovery(Announcer):
         self._published = addresses
 
     async def shutdown(self) -> None:
+        """Deregister the node from the database and remove ``run/node.json``."""
         try:
             if self._registered:
                 self._registered = False

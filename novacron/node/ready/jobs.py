@@ -66,6 +66,7 @@ class BackgroundJobs(ObservableComponent):
         await self._database.store.execute("PRAGMA optimize")
 
     async def initialize(self, nursery: trio.Nursery) -> None:
+        """Start a task for each periodic job."""
         for job in self.jobs():
             nursery.start_soon(self._run_periodically, job)
 
@@ -88,4 +89,5 @@ class BackgroundJobs(ObservableComponent):
             _seconds.observe(trio.current_time() - began, job.name, job.name)
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the last outcome of each job."""
         return {"jobs": {job.name: self._last.get(job.name, "waiting") for job in self.jobs()}}

@@ -35,6 +35,7 @@ class StartupMetrics(Component):
         self._node = node
 
     async def initialize(self, nursery: trio.Nursery) -> None:
+        """Record the metrics of this boot: component states, start attempts and start time."""
         counts = dict.fromkeys(ComponentState, 0)
         for status in self._node.components():
             if status.phase is Phase.POST_INIT:

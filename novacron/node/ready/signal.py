@@ -61,10 +61,7 @@ class ReadyFile:
 
 
 class ReadySignal(Announcer):
-    """Writes the ready file once the boot's last checkpoint is durable; removes it when stopping.
-
-    The file appears under its name complete or not at all, so a script may wait for it to exist.
-    """
+    """Writes the ready file atomically once the last checkpoint is durable; removes it on stop."""
 
     name = "ready_signal"
     phase = Phase.POST_INIT
@@ -106,6 +103,7 @@ class ReadySignal(Announcer):
         self._written = True
 
     async def shutdown(self) -> None:
+        """Remove the ready file."""
         if self._written and self._path is not None:
             self._written = False
             await trio.to_thread.run_sync(remove_durably, self._path)

@@ -110,8 +110,6 @@ class Scheduler:
         self._fetcher = fetcher
         tasks.register(FetchAndCreate, self._fetch_and_create, idle=True)
 
-    # --- New VMs -- ------------------------------------------------------------------------------
-
     async def create(
         self, request: CreateVm, caller: str, principal: Principal, *, here: bool
     ) -> JsonObject:
@@ -266,8 +264,6 @@ class Scheduler:
     def _node_names(self) -> dict[str, str]:
         return {node.id: node.name for node in (self._neighbours.own, *self._peers.all())}
 
-    # --- Creating locally, with remote images ------ ---------------------------------------------
-
     async def _create_here(self, request: CreateVm, caller: str) -> JsonObject:
         request, missing = await self._fetcher.locate(request)
         if not missing:
@@ -307,8 +303,6 @@ class Scheduler:
             raise
         check_done(done)
         return done
-
-    # --- Existing VMs ---- -----------------------------------------------------------------------
 
     async def edit(self, request: EditVm) -> JsonObject:
         """Edit a local VM, resolving its CPU model against all nodes."""
