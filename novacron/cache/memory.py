@@ -56,6 +56,7 @@ class _Entries(TLRUCache[str, Entry]):
         self.evictions = 0
 
     def popitem(self) -> tuple[str, Entry]:
+        """Evict the least recently used entry, and count the eviction."""
         self.evictions += 1
         EVICTIONS.inc(ENGINE)
         return super().popitem()
@@ -73,14 +74,11 @@ class Load:
 
 
 class MemoryCache:
-    """A cache of at most *max_bytes*, for use by one thread.
-
-    :meth:`get` and :meth:`delete` are async for the Redis subclass; here they do not checkpoint.
+    """A cache of at most *max_bytes*, for one thread; its ``get`` and ``delete`` do not checkpoint.
 
     Args:
       ttl: default lifetime of a value in seconds, counted from the start of its loader.
       max_ttl: upper limit of every lifetime.
-      clock: monotonic, in seconds.
       on_delete: called with each key that was deleted here.
     """
 
@@ -133,15 +131,11 @@ class MemoryCache:
     async def get_or_load(self, key: str, loader: Loader, *, ttl: float | None = None) -> bytes:
         """Return the cached value, or load it with *loader* and cache it for *ttl* seconds.
 
-        One loader runs for a key at a time; other callers wait and get its value or its exception.
-        If the
-        loading caller is cancelled, a waiting one takes over. If the key is deleted during the
-        load, the
-        result goes to the callers that already wait, and is not kept.
+        One loader runs for a key at a time; other callers get its value or its exception, and one
+        takes over if it is cancelled. If the key is deleted meanwhile, the result goes only to the
+        callers that already wait, and is not cached.
 
-        Raises:
-          CacheLimitError: the value is larger than the whole cache.
-          CacheInvalidError: the key, the value or *ttl* is not usable.
+        Raises CacheLimitError if the value exceeds the cache, CacheInvalidError for a bad argument.
         """
         await trio.lowlevel.checkpoint()
         while (value := self.get_nowait(key)) is None:
@@ -177,6 +171,7 @@ class MemoryCache:
         return bool(old)
 
     def statistics(self) -> dict[str, float]:
+        """Return the cache's hit rate, operation counts and size."""
         self._entries.expire()
         hits, misses = self._hits, self._misses
         return {

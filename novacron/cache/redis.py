@@ -126,6 +126,7 @@ class RedisCache(MemoryCache):
         return existed
 
     def forget(self, key: str | None) -> bool:
+        """Drop *key*, or all keys, from local memory, along with reads in progress."""
         if key is None:
             self._reads.clear()
         else:
@@ -133,6 +134,7 @@ class RedisCache(MemoryCache):
         return super().forget(key)
 
     def statistics(self) -> dict[str, float]:
+        """Return the memory cache's statistics plus the state of the Redis connection."""
         usable, connections = self.client.usable, self.client.connections
         return super().statistics() | {
             "reading": usable,

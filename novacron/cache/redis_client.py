@@ -106,10 +106,7 @@ class _Connection:
 
 
 class RedisClient:
-    """A Redis client, connected while :meth:`run` runs. Calls fail fast while Redis is down.
-
-    *greeting* holds extra commands to send on each new connection.
-    """
+    """A Redis client that fails fast while down. *greeting* is sent on each new connection."""
 
     def __init__(self, settings: RedisSettings, greeting: Sequence[Words] = ()) -> None:
         self._settings = settings

@@ -19,7 +19,6 @@ from novacron.cache.errors import (
 )
 
 KEY = "cache.redis"
-"""Prefix of the Redis configuration keys."""
 
 RIGHTS: Final = (
     "+get +set +pttl +unlink +evalsha +script|load +publish +info +select +client|setname"

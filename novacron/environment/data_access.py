@@ -91,10 +91,7 @@ def data_directory_error(doing: str, path: Path, exc: OSError) -> DataDirectoryE
 
 
 def check_writable(directory: Path) -> None:
-    """Write and remove a small file in *directory*; raise DataDirectoryError if that fails.
-
-    There is no fsync: this checks only that the disk accepts data, not that it is durable.
-    """
+    """Write and remove a small file, without fsync; raise DataDirectoryError if that fails."""
     # If this process is killed here, the next boot removes the file (novacron.durable).
     path = directory / f".writable.{os.urandom(4).hex()}.tmp"
     doing = "write to the data directory"

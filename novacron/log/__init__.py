@@ -1,8 +1,7 @@
 """Logging on the standard library: formatted, redacted, and written without blocking callers.
 
 Code logs with ``logging.getLogger("novacron.<package>")`` and gives fields as ``extra={…}``.
-structlog
-would add 18 to 45 ms to every boot, beside ``logging``, which the libraries we use import anyway.
+structlog would add 18 to 45 ms to every boot; our libraries import ``logging`` anyway.
 """
 
 from __future__ import annotations

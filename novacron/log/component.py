@@ -44,10 +44,7 @@ class _FileHandler(logging.Handler):
 
 
 class Logger(ReloadableComponent, ObservableComponent):
-    """Writes every record to the file as JSON lines, besides standard error.
-
-    A disk error never fails the boot: the node warns and logs to standard error only.
-    """
+    """Also logs to a file, as JSON lines. A disk error causes a warning, never a failed boot."""
 
     name: ClassVar[str] = "logger"
     phase: ClassVar[Phase] = Phase.PRE_INIT
@@ -99,7 +96,7 @@ class Logger(ReloadableComponent, ObservableComponent):
             await opened.wait()
 
     async def shutdown(self) -> None:
-        """Write what is queued, close the file."""
+        """Write the queued lines and close the log file."""
         handler, self._handler = self._handler, None
         writer, self._writer = self._writer, None
         if handler is not None:
@@ -109,6 +106,7 @@ class Logger(ReloadableComponent, ObservableComponent):
             await trio.to_thread.run_sync(writer.close, self.stop_timeout / 2)
 
     async def health_check(self, depth: HealthDepth) -> Health:
+        """Report degraded health while the log file cannot be written."""
         writer = self._writer
         if writer is None or writer.failure is None:
             return Health(HealthState.HEALTHY, details=self.statistics())
@@ -124,6 +122,7 @@ class Logger(ReloadableComponent, ObservableComponent):
         early.set_level(settings.log_level)
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the log file's path, its write error and the number of dropped lines."""
         writer = self._writer
         if writer is None:
             return {"file": None, "dropped": 0}

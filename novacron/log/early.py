@@ -45,6 +45,7 @@ class EarlyBuffer(logging.Handler):
         self.lost = 0
 
     def emit(self, record: logging.LogRecord) -> None:
+        """Buffer a log record until the log file opens; count it as lost if the buffer is full."""
         # Keep the first records; later ones are still on standard error.
         if len(self.records) >= MAX_EARLY_RECORDS:
             self.lost += 1
