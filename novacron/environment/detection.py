@@ -76,6 +76,7 @@ class Environment(ObservableComponent):
         self._watch: ModeMonitor | None = None
 
     async def initialize(self, nursery: trio.Nursery) -> None:
+        """Start probing the host in the background."""
         self._facts = {probe.name: PENDING for probe in self.probes}
         self._facts_requested = trio.Event()
         self._nursery = nursery
@@ -89,10 +90,7 @@ class Environment(ObservableComponent):
         return {name: fact._asdict() for name, fact in self._facts.items()}
 
     async def wait_facts(self) -> Mapping[str, JsonObject]:
-        """Wait for all probes, at most ``resources.probe_timeout``, and return :meth:`facts`.
-
-        Raises FactUnknownError if the component is not running.
-        """
+        """Wait for all probes and return :meth:`facts`. Raises FactUnknownError if not running."""
         self._require_nursery()
         self._facts_requested.set()
         await self._round.wait()
@@ -108,8 +106,6 @@ class Environment(ObservableComponent):
         if self._round.is_set():
             self._start_round()
         return await self.wait_facts()
-
-    # The network's mode ------------------------------------------------------------------------
 
     @property
     def mode(self) -> Mode:
@@ -175,6 +171,7 @@ class Environment(ObservableComponent):
         return [str(device["name"]) for device in fact.value["devices"]]
 
     async def health_check(self, depth: HealthDepth) -> Health:
+        """Report which host facts are unknown; the component is always healthy."""
         if depth is not HealthDepth.SHALLOW:
             self._warn_if_native_missing()
         unknown = [name for name, fact in self._facts.items() if fact.state == "unknown"]
@@ -188,6 +185,7 @@ class Environment(ObservableComponent):
         )
 
     def statistics(self) -> Mapping[str, Value]:
+        """Return the counts of known, unknown and pending facts, and each probe's duration."""
         states = [fact.state for fact in self._facts.values()]
         return {
             "facts": {state: states.count(state) for state in ("known", "unknown", "pending")},

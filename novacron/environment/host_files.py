@@ -25,6 +25,7 @@ class HostFiles(Record):
     data_directory: str = "/"
 
     def path(self, path: str) -> str:
+        """Return *path* under the configured root of the host's file system."""
         return os.path.join(self.root, path.lstrip("/"))
 
     def read(self, path: str) -> str:

@@ -109,10 +109,7 @@ class Identity(Component):
         return self._node_id
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Load the node's identity, or create it on first boot.
-
-        Raises an Identity…Error, leaving the file untouched, or DataDirectoryError on I/O errors.
-        """
+        """Load or create the node's identity. Raises an Identity…Error or DataDirectoryError."""
         self._node_id = await trio.to_thread.run_sync(self._load_or_create)
 
     async def shutdown(self) -> None:

@@ -95,10 +95,7 @@ class ListeningSockets:
         return [one.fileno() for one in self._sockets]
 
     async def accept(self) -> tuple[trio.socket.SocketType, Any]:
-        """Accept the next connection and return it with the client's address.
-
-        Raises trio.ClosedResourceError once closed, or OSError if ``accept(2)`` fails.
-        """
+        """Accept a connection. Raises trio.ClosedResourceError, or OSError from ``accept(2)``."""
         await trio.lowlevel.checkpoint_if_cancelled()
         while self._sockets:
             for position, one in enumerate(self._sockets):
@@ -125,12 +122,8 @@ async def open_listening(
 ) -> ListeningSockets:
     """Bind and listen; the caller closes the result. Port 0 picks one free port for all addresses.
 
-    Args:
-      previous_port: Preferred for port 0, so that clients still find the listener after a restart.
-      dual_stack: Whether an IPv6 wildcard also accepts IPv4 connections.
-
-    Raises:
-      PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError
+    Port 0 prefers *previous_port*, so that clients find a restarted listener. With *dual_stack* an
+    IPv6 wildcard also accepts IPv4. Raises one of this module's NetworkErrors.
     """
     try:
         try:
@@ -222,8 +215,10 @@ def parse_tcp_table(text: str) -> Iterator[Socket]:
 
 
 def find_port_owners(port: int, host: HostFiles) -> list[PortOwner]:
-    """Return the processes that listen on *port*; those of other users need CAP_SYS_PTRACE. Scans
-    all of ``/proc``, so use it only on failure."""
+    """Return the processes listening on *port*. Scans all of ``/proc``, so use only on failure.
+
+    Seeing those of other users needs CAP_SYS_PTRACE.
+    """
     inodes = set()
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):
         with contextlib.suppress(OSError):

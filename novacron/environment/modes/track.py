@@ -1,7 +1,4 @@
-"""Derives stable path and node modes from scores, with hysteresis and a cool-down.
-
-Pure: callers pass the time in monotonic seconds.
-"""
+"""Derives stable path and node modes from scores. Pure: callers pass monotonic seconds."""
 
 from __future__ import annotations
 
@@ -115,6 +112,7 @@ class PathModeTracker:
 
     @property
     def name(self) -> str | None:
+        """The path's current network mode, or None while it is unmeasured."""
         return self._debouncer.name
 
     def as_mode(self, measure: PathMeasure) -> PathMode:
@@ -152,10 +150,7 @@ class NodeModeTracker:
         self._devices = name, why
 
     def review(self, paths: Mapping[str, str], now: float) -> Mode | None:
-        """Update the node's mode from *paths* (mode by peer); return it if it changed.
-
-        A change between measured and unmeasured counts as a change.
-        """
+        """Update the node's mode from *paths*; return it if its name or ``measured`` changed."""
         before = self.mode
         name, why = combine_path_modes(paths) if paths else self._devices
         if not self._was_measured:

@@ -94,10 +94,7 @@ def group_directories(path: str, mount: Mount) -> list[str]:
 
 
 def read_limits(host: HostFiles) -> Limits:
-    """Return the effective cgroup limits of this process.
-
-    Raises OSError or ValueError for an unreadable or invalid file rather than report no limit.
-    """
+    """Return this process's effective cgroup limits. Raises OSError or ValueError, never guesses."""
     memberships = parse_membership(host.read("/proc/self/cgroup"))
     mounts = parse_mountinfo(host.read("/proc/self/mountinfo"))
     groups = dict(_controller_directories(memberships, mounts))
