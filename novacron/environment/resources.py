@@ -61,8 +61,6 @@ class HostBelowMinimumError(EnvironmentProbeError, InvalidError):
 
 
 class Survey(Record):
-    """The result of one measurement of the host."""
-
     measured: Measured
     reasons: Mapping[str, str]
     """By measured field: what limits it to less than the host has, or why it is unknown."""
@@ -122,12 +120,8 @@ class Resources(ObservableComponent):
         self._disk_low = False
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Check the data directory, the listeners' ports and the host's size.
-
-        Raises DataDirectoryError, a NetworkError for a port, or HostBelowMinimumError if enforced.
-        """
-        # One thread for all checks. A hung file system abandons it, and the start deadline reports
-        # that.
+        """Check the data directory, ports and host size. Raises a NovaCronError for any that fails."""
+        # One thread for all; if a file system hangs, the start deadline reports it.
         self._record_survey(
             await trio.to_thread.run_sync(self._inspect_host, abandon_on_cancel=True)
         )
@@ -156,6 +150,7 @@ class Resources(ObservableComponent):
         self._shortfalls = []
 
     async def health_check(self, depth: HealthDepth) -> Health:
+        """Report degraded health while the data directory's disk is full or unresponsive."""
         if depth is not HealthDepth.SHALLOW:
             self._disk = await self._check_disk_space(depth.deadline / 2)
         return self._disk
@@ -191,6 +186,7 @@ class Resources(ObservableComponent):
         return self._settings.enforce == "strict"
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the host's measured resources, its class and what is below the minimum."""
         measured = self._survey.measured._replace(network_bps=self._network_bps())
         return {
             "class": classify(measured),

@@ -92,8 +92,7 @@ def probe_congestion(host: HostFiles) -> Value:
     return {
         "available": list(available),
         "allowed": list(tcp.allowed()),
-        # Tested rather than derived: a privileged process may use algorithms outside the allowed
-        # list, and a BPF program may reject ones in it.
+        # Tested, since privileges or a BPF program can override the allowed list.
         "permitted": [name for name in available if tcp.is_permitted(name)],
         "default": tcp.default(),
     }

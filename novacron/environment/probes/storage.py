@@ -114,10 +114,7 @@ def _unescape(text: str) -> str:
 
 
 def probe_partitions(host: HostFiles) -> Value:
-    """Return the file systems mounted from local devices; network file systems could hang.
-
-    Deferred, because importing psutil takes 10 ms.
-    """
+    """Return the local devices' file systems (network ones could hang). Deferred: imports psutil."""
     import psutil
 
     seen: dict[str, dict[str, Value]] = {}

@@ -51,9 +51,7 @@ def identify_hypervisor(
 ) -> tuple[str, str]:
     """Return the host's hypervisor (``none``: bare metal, ``other``: unnamed) and the evidence.
 
-    Args:
-      hypervisor_flag: the x86 CPU flag; None on other CPUs, where product names must suffice.
-      device_tree: the hypervisor node's ``compatible`` string, for hosts without DMI.
+    *hypervisor_flag* is None off x86. *device_tree* is the hypervisor node's ``compatible``.
     """
     if hypervisor_flag is None:
         is_guest = not any("metal" in field.lower() for field in dmi)
@@ -83,10 +81,9 @@ def identify_hypervisor(
 
 
 def probe_virtualisation(host: HostFiles) -> Value:
-    """Return the hypervisor that this host runs under, and whether it can run VMs itself.
+    """Return this host's hypervisor, and whether the host can run VMs itself.
 
-    Like ``systemd-detect-virt``, checks firmware names first, since a nested or enlightened guest
-    shows another hypervisor's CPU signature.
+    Firmware names come first: a nested or enlightened guest shows another hypervisor's CPUID.
     """
     cpuinfo = host.read("/proc/cpuinfo")
     flags = parse_cpuinfo(cpuinfo)["flags"]
@@ -114,10 +111,7 @@ CONTAINER_MANAGER_FILE = "/run/host/container-manager"
 def identify_container(
     *, manager: str | None, marks: Mapping[str, bool], release: str, variables: Mapping[str, str]
 ) -> tuple[str, str]:
-    """Return the container type (``none`` outside a container) and the evidence.
-
-    Kubernetes is checked first: a pod also has its runtime's less specific markers.
-    """
+    """Return the container type or ``none``, and the evidence; Kubernetes outranks its runtime."""
     if variables.get("KUBERNETES_SERVICE_HOST"):
         return "kubernetes", "KUBERNETES_SERVICE_HOST"
     if manager:
