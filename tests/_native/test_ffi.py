@@ -37,7 +37,7 @@ def test_a_module_that_is_not_ours_is_refused(monkeypatch: pytest.MonkeyPatch) -
     other.lib = SimpleNamespace()  # type: ignore[attr-defined]
     monkeypatch.setattr(ffi, "_native", None)
     monkeypatch.setitem(sys.modules, ffi.MODULE, other)
-    with pytest.raises(NativeUnavailableError, match="interface None"):
+    with pytest.raises(NativeUnavailableError, match="ABI None"):
         native()
 
 

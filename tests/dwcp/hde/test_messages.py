@@ -105,7 +105,7 @@ HOSTILE: list[tuple[bytes, str]] = [
 
 @pytest.mark.parametrize(("body", "why"), HOSTILE, ids=range(len(HOSTILE)))
 def test_what_is_not_what_it_says_is_refused_with_the_reason(body: bytes, why: str) -> None:
-    with pytest.raises(CodedMessageError, match=why) as caught:
+    with pytest.raises(CodedMessageError, match=f"compressed message: .*{why}") as caught:
         CODEC.decode(body)
     assert caught.value.code == "dwcp.coded_message"
 

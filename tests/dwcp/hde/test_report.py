@@ -90,5 +90,5 @@ def changed(**changes: Any) -> dict[str, Any]:
     ],
 )
 def test_what_is_no_report_is_refused(document: dict[str, Any]) -> None:
-    with pytest.raises(ValueError, match=r"report|number|text"):
+    with pytest.raises(ValueError, match=r"report|number|string"):
         CodingReport.from_json(document)

@@ -254,11 +254,11 @@ async def test_past_the_limit_no_link_is_made(make_side: MakeSide) -> None:
     a, b, c = make_side(1, max_links=1), make_side(2), make_side(3)
     async with sides(a, b, c):
         await a.links.link_to(b.node.address)
-        with pytest.raises(LinkRefusedError, match="no room") as caught:
+        with pytest.raises(LinkRefusedError, match="too many links") as caught:
             await a.links.link_to(c.node.address)
         assert caught.value.key == "dwcp.amst.max_links"
         await c.node.network.reach(a.node.address)
-        with pytest.raises(LinkRefusedError, match="no room"):
+        with pytest.raises(LinkRefusedError, match="too many links"):
             await c.links.link_to(a.id)
 
 
