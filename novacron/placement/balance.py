@@ -37,10 +37,7 @@ class Step(Record):
 def best_step(
     fleet: Fleet, vms: Sequence[Placed], without: Collection[tuple[str, str]] = ()
 ) -> Step | None:
-    """Return the migration with the most gain (the smallest VM on a tie), if any is worthwhile.
-
-    *without* holds the excluded pairs of VM name and host id.
-    """
+    """Return the most worthwhile migration, if any; *without* excludes (VM name, host id) pairs."""
     best: Step | None = None
     for placed in vms:
         step = _best_step_for_vm(
