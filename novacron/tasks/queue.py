@@ -211,9 +211,10 @@ class Tasks:
                 self._unfinished[task.id] = entry
 
     async def rewrite(self, kind: str, change: Callable[[Task], Task]) -> bool:
-        """Apply *change* to the stored tasks of *kind*, and return whether any changed.
+        """Apply *change* to the stored tasks of *kind* before :meth:`run`; return whether any
+        changed.
 
-        Call before :meth:`run`. After a DatabaseError they are changed only in memory.
+        After a DatabaseError they are changed only in memory.
         """
         changes = []
         for entry in self._entries.values():
