@@ -44,8 +44,6 @@ from novacron.vm.storage.pools import Pools
 
 START_TIMEOUT_SECONDS = 30.0
 """How long a new QEMU may make no progress before it responds."""
-
-
 HARDWARE_FILE = "hardware.json"
 MIGRATED_HISTORY_FILE = "carried.json"
 """The history received with a migration; removed when the VM's next QEMU starts."""
@@ -75,11 +73,9 @@ class Hypervisor:
         self._installed = QemuLocator(settings.qemu)
         self._launcher = Launcher(settings, data)
         self._bridges = Bridges(settings)
-        self.accelerator: Accelerator | None = None
-        """None until :meth:`capabilities` was called."""
+        self.accelerator: Accelerator | None = None  # set by capabilities()
         self._probing = trio.Lock()
-        self.last_qemu: Qemu | None = None
-        """The latest result of :meth:`capabilities`."""
+        self.last_qemu: Qemu | None = None  # the latest result of capabilities()
         self.qemu_missing = False
         """Whether the latest :meth:`capabilities` call found no usable QEMU."""
         self.cpu = CpuProbe(self._launcher)
@@ -131,9 +127,7 @@ class Hypervisor:
     ) -> Guest:
         """Launch QEMU for a VM: running, *paused*, or waiting for an *incoming* migration.
 
-        Args:
-          images: By id; those that the spec refers to.
-          deadline: See :meth:`set_watchdog`.
+        *images* are those that the spec refers to, by id. For *deadline* see :meth:`set_watchdog`.
 
         Raises:
           VmConflictError: the VM is already running; nothing was changed.
@@ -195,6 +189,7 @@ class Hypervisor:
         return self._new_guest(machine, Process(child.id, child.pid, child.started))
 
     async def _launch(self, launch: Launch) -> Child:
+        """Start QEMU through the launcher; kill a stuck earlier launch and retry once."""
         try:
             return await self._launcher.start(launch)
         except VmUnresponsiveError:

@@ -42,6 +42,7 @@ def to_file(stream: socket.socket, file: BinaryIO) -> None:
 
 
 def from_file(stream: socket.socket, file: BinaryIO) -> None:
+    """Copy the saved memory in *file* to QEMU's migration stream."""
     # QEMU closes its end once it has read enough, or rejects the stream and reports that itself.
     with contextlib.suppress(ConnectionError):
         while data := file.read(CHUNK_BYTES):

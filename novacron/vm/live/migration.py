@@ -41,8 +41,6 @@ STALL_SECONDS = 120.0
 
 
 class MigrationLimits(Record):
-    """The limits of a live migration."""
-
     downtime: float
     """Maximum downtime in seconds, as estimated by QEMU."""
     limit_bps: int
@@ -50,8 +48,6 @@ class MigrationLimits(Record):
 
 
 class RamProgress(Record):
-    """The progress of a migration's RAM transfer."""
-
     number: int
     remaining_bytes: int
     total_bytes: int
@@ -167,10 +163,10 @@ async def prepare(guest: Guest, terms: MigrationLimits) -> None:
         "migrate-set-parameters",
         {
             "max-bandwidth": UNLIMITED_BYTES_PER_SECOND,
-            # Until the first round has drained: see Backlog. With 0, QEMU would not even sync its
-            # dirty bitmap.
+            # Until the first round has drained: see SendBacklog. With 0, QEMU would not even sync
+            # its dirty bitmap.
             "downtime-limit": 1,
-            # Convergence decides when to throttle, not QEMU's heuristic.
+            # ConvergencePolicy decides when to throttle, not QEMU's heuristic.
             "throttle-trigger-threshold": 100,
             "cpu-throttle-initial": 1,
             "max-cpu-throttle": 1,
@@ -200,9 +196,7 @@ async def send(
     terms: MigrationLimits,
     progress: Callable[[RamProgress], None],
 ) -> None:
-    """Pre-copy the VM's RAM through *passage* until QEMU pauses for switchover.
-
-    :func:`finish` sends the rest.
+    """Pre-copy the VM's RAM through *transfer* until QEMU pauses; :func:`finish` sends the rest.
 
     Raises VmError: the destination disconnected, or RAM does not converge; the VM keeps running.
     """
@@ -253,6 +247,7 @@ async def _set_downtime_limit(guest: Guest, downtime: float) -> None:
 async def _apply_decision(
     guest: Guest, change: str, downtime: float, memory: JsonObject, rounds: RamProgress
 ) -> None:
+    """Raise the downtime limit, throttle the vCPUs or abort a migration that does not converge."""
     if change == "give up":
         written = memory["dirty-pages-rate"] * memory["page-size"]
         raise VmError(

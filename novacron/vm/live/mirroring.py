@@ -39,9 +39,6 @@ class Mirror(Record):
     """Whether the destination has the same backing image and needs only the overlay."""
 
 
-# --- Destination -----------------------------------------------------------------------------------
-
-
 async def export(guest: Guest, nodes: Mapping[str, str], images: Sequence[str] = ()) -> None:
     """Start QEMU's NBD server and export block nodes.
 
@@ -97,9 +94,6 @@ async def connections(guest: Guest, number: int) -> AsyncIterator[list[int]]:
             one = await stack.enter_async_context(await connect(guest.directory / SOCKET))
             found.append(one.socket.fileno())
         yield found
-
-
-# --- Source ------------------------ ---------------------------------------------------------------
 
 
 @contextlib.asynccontextmanager
@@ -225,9 +219,6 @@ async def _delete_targets(guest: Guest) -> None:
     for node in await block_nodes.node_names(guest):
         if node.startswith(JOB_PREFIX):
             await guest.execute("blockdev-del", {"node-name": node}, within=IO_TIMEOUT_SECONDS)
-
-
-# --- Both ------------------------------------------------------------------------------------------
 
 
 async def relay(one: trio.abc.HalfCloseableStream, other: trio.abc.HalfCloseableStream) -> None:

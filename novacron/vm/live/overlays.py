@@ -20,9 +20,6 @@ IO_TIMEOUT_SECONDS = 60.0
 PAUSE_MARKER = "held"
 
 
-# --- Pausing -----------------------------------------------------------------------------------------
-
-
 async def mark_paused(guest: Guest) -> bool:
     """Record that the node is about to pause the VM; return False if it is already paused."""
     if not (await guest.execute("query-status"))["running"]:
@@ -49,9 +46,6 @@ async def recover_guest(guest: Guest) -> None:
         await trio.to_thread.run_sync(lambda: mark.unlink(missing_ok=True))
     elif status == "postmigrate":
         await guest.reactivate_disks(IO_TIMEOUT_SECONDS)
-
-
-# --- Overlays ----------------------------------------------------------------------------------------
 
 
 async def switch_overlays(guest: Guest, switches: Sequence[OverlaySwitch]) -> None:

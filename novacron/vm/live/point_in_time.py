@@ -212,6 +212,7 @@ async def _prune_bitmaps(guest: Guest, but: str) -> set[str]:
 async def _add_scratch(
     pools: Pools, hypervisor: Hypervisor, guest: Guest, disk: Disk, node: str
 ) -> None:
+    """Create the file that saves *disk*'s old blocks before the guest overwrites them; attach it."""
     pool = pools.get(disk.pool)
     await pools.require_space(
         pool, volumes.EMPTY_VOLUME_BYTES, f"the copy-before-write scratch file of {guest.name}"
@@ -231,6 +232,7 @@ async def _add_scratch(
 
 
 def _backup_actions(disk: Disk, node: str, checkpoint: str, earlier: str) -> list[dict[str, Any]]:
+    """Return the QMP transaction actions that start copy-before-write and change tracking."""
     name = _node_name(disk)
     backup = {"job-id": name, "device": node, "target": name, "sync": "none"}
     # The backup comes first: from there on the disk takes no writes until the transaction ends.

@@ -1,4 +1,4 @@
-"""The bridges that the network service allows: it reads ``vm.bridges`` itself, not trusting the node."""
+"""Reads ``vm.bridges`` for the network service, which does not trust the node."""
 
 from __future__ import annotations
 

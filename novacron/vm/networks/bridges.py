@@ -1,4 +1,4 @@
-"""The bridges that a node offers to its VMs, and where their taps come from."""
+"""The bridges that a node offers to its VMs, and the creation of taps on them."""
 
 from __future__ import annotations
 

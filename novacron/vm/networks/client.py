@@ -29,6 +29,7 @@ class NetworkService:
         self._path = path
 
     async def ping(self) -> Status:
+        """Return the network service's version and allowed bridges."""
         result, _ = await self._request(Ping())
         return Status._read(result)
 

@@ -36,13 +36,12 @@ Request = Ping | OpenTap
 
 
 class Status(Record):
-    version: str
-    """The release that the service runs."""
-    bridges: list[str]
-    """The allowed bridges."""
+    version: str  # the service's release
+    bridges: list[str]  # the allowed ones
 
 
 def encode_request(request: Request) -> bytes:
+    """Encode a request to the network service as JSON."""
     return json.dumps({"kind": request.kind, **request._asdict()}).encode()
 
 
