@@ -29,8 +29,7 @@ log = logging.getLogger("novacron.network-service")
 REQUEST_TIMEOUT_SECONDS = 5.0
 """Bounds how long an idle client can block the others."""
 
-_CREDENTIALS = struct.Struct("iII")
-"""struct ucred: pid, uid, gid."""
+_CREDENTIALS = struct.Struct("iII")  # struct ucred: pid, uid, gid
 
 
 def respond(request: Request, node_arguments: Sequence[str]) -> tuple[dict[str, Any], list[int]]:
@@ -108,6 +107,7 @@ def _listen(path: Path) -> socket.socket:
 
 
 def main() -> int:
+    """Run the network service, which creates tap devices for an unprivileged node."""
     parser = argparse.ArgumentParser(
         prog="python -m novacron.vm.networks.service",
         description="Create tap devices for a NovaCron node that has no privileges.",

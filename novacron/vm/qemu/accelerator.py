@@ -23,10 +23,8 @@ MAX_PROBE_MICROSECONDS = 5000
 class Accelerator(Record):
     """KVM or emulation, with the reason."""
 
-    name: str
-    """``kvm`` or ``tcg``, as QEMU calls them."""
-    why: str
-    """The reason, as a clause for operators."""
+    name: str  # kvm or tcg, as QEMU calls them
+    why: str  # a clause for operators
 
 
 async def probe(configured: str, launcher: Launcher) -> Accelerator:

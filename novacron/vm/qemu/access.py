@@ -15,8 +15,7 @@ from novacron.config.vm import VmSettings
 from novacron.record import Record
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 
-DEFAULT_USER = "novacron-vm"
-"""Created at installation, if at all."""
+DEFAULT_USER = "novacron-vm"  # created at installation, if at all
 
 
 class QemuGroup(Record):

@@ -37,8 +37,6 @@ Option = tuple[str, str | None]
 
 
 class DeviceOptions(Record):
-    """What the devices of a VM contribute."""
-
     machine_properties: Sequence[str]
     options: Sequence[Option]
 
@@ -48,8 +46,7 @@ class Invocation(Record):
 
     program: str
     version: tuple[int, int]
-    accelerator: str
-    """kvm or tcg."""
+    accelerator: str  # kvm or tcg
     incoming: bool = False
     """Whether it waits for saved memory or a migration instead of booting."""
     paused: bool = False

@@ -22,14 +22,14 @@ class GuestCpu(Record):
 
     vendor: str
     """Under KVM that of the host, whatever the model."""
-    features: frozenset[str]
-    """The guest's features, by QEMU's names."""
+    features: frozenset[str]  # by QEMU's names
     unavailable: frozenset[str] = frozenset()
     """The model's features that the host lacks; QEMU omits them with a warning."""
     filtered: frozenset[Feature] = frozenset()
     """The same as bits of CPUID, which is all that nodes of earlier releases compare."""
 
     def to_wire(self) -> JsonObject:
+        """Return the CPU's vendor and features as JSON for a peer."""
         return {"vendor": self.vendor, "features": sorted(self.features)}
 
 

@@ -23,7 +23,8 @@ class Guest(Protocol):
 
     async def execute(
         self, command: str, arguments: dict[str, str] = ..., *, wait_while_busy: bool = ...
-    ) -> Any: ...
+    ) -> Any:
+        """Run a QMP command on the VM's QEMU and return its result."""
 
 
 class GuestConnection(trio.abc.HalfCloseableStream):
@@ -124,6 +125,7 @@ async def _connection_state(guest: Guest, entry: int, port: int) -> str | None:
 
 
 async def _usernet_table(guest: Guest) -> list[tuple[str, ...]]:
+    """Return the TCP connections and port forwards of QEMU's user-mode network."""
     return _LINE.findall(await _run_hmp(guest, "info usernet"))
 
 

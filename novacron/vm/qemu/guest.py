@@ -65,10 +65,8 @@ _STATES = {
 class Guest:
     """A running QEMU process and its monitor. :meth:`supervise` runs until it exits.
 
-    Args:
-      directory: Holds its sockets.
-      on_change: Called when :attr:`state` or :attr:`why` changes.
-      kill: Sends a signal when this process lacks permission.
+    *directory* holds its sockets. *on_change* is called when :attr:`state` or :attr:`why` changes.
+    *kill* sends a signal when this process lacks permission.
     """
 
     def __init__(
@@ -93,15 +91,13 @@ class Guest:
         self.why = ""
         self.freeze_reason = ""
         """Why the launcher's watchdog has frozen the process; empty if it has not."""
-        self._status = ""
-        """QEMU's last reported run state."""
+        self._status = ""  # QEMU's last reported run state
         self.full_disk: str | None = None
         """The name of the disk that is out of space, while that pauses the VM."""
         self.full_since = 0.0
         self.bridged = bridged
         """Whether the VM is on a host bridge, where :attr:`addresses` are reachable."""
-        self.stopped_at = 0.0
-        """When the VM last paused, by Trio's clock."""
+        self.stopped_at = 0.0  # when the VM last paused, by Trio's clock
         self.resumed_at = 0.0
         self.addresses: list[str] = []
         """The guest's IP addresses, as its agent last reported; none on user-mode networking."""
@@ -111,10 +107,8 @@ class Guest:
         """The usage counters received with a migration, if any."""
         self.migrated_to = ""
         """Name of the node on which the guest continues, once this QEMU is only a copy."""
-        self.exit_reason = ""
-        """How this QEMU ended, as a sentence."""
-        self.shut_down = False
-        """Whether the guest initiated the shutdown."""
+        self.exit_reason = ""  # a sentence
+        self.shut_down = False  # whether the guest initiated the shutdown
         self.panicked = False
         self.internal_error = False
         """Whether KVM failed on a vCPU. The guest cannot continue, so its QEMU is terminated."""
@@ -130,10 +124,7 @@ class Guest:
         self._memory_bytes = memory_bytes
         self._monitor: Monitor | None = None
         self._connected = trio.Event()
-        self.next_event = trio.Event()
-        """Set by the next QMP event, and then replaced."""
-
-    # --- Watching ----------------------------------------------------------------------------------
+        self.next_event = trio.Event()  # set by the next QMP event, and then replaced
 
     async def supervise(self) -> None:
         """Maintain the QMP connection until the QEMU process exits."""
@@ -187,6 +178,7 @@ class Guest:
                     break
 
     async def _run_monitor(self, monitor: Monitor) -> None:
+        """Use one QMP connection until it closes: receive events and poll the VM's status."""
         async with trio.open_nursery() as nursery:
 
             @nursery.start_soon
@@ -310,16 +302,14 @@ class Guest:
 
     @property
     def started_at(self) -> float:
-        """When the guest was started, on whichever node; seconds since the epoch."""
+        """When the guest was started, on any node, in seconds since the epoch."""
         return time.time() - self.process_seconds - self.earlier_seconds
 
     @property
     def process_seconds(self) -> float:
-        """The age of this QEMU."""
+        """The age of the QEMU process, in seconds."""
         ticks = os.sysconf("SC_CLK_TCK")
         return time.clock_gettime(time.CLOCK_BOOTTIME) - self.process.started / ticks
-
-    # --- Commands --------- --------------------------------------------------------------------
 
     async def wait_connected(self, within: float) -> None:
         """Wait until the monitor responds or QEMU exits. Raises VmUnresponsiveError on timeout."""
@@ -382,6 +372,7 @@ class Guest:
         return await open_port(self, port, self.addresses)
 
     async def pause(self) -> None:
+        """Pause the VM's vCPUs."""
         await self.execute("stop")
         if self._status != "suspended":
             self._set_state("paused", "")
