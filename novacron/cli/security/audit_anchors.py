@@ -74,11 +74,8 @@ def list_anchors(args: argparse.Namespace) -> int:
         return 0
     entries = answer["anchors"]
     columns = ("node_id", "seq", "recorded", "hash")
-    print(
-        table(
-            columns, [[entry[column] for column in columns] for entry in entries[:MAX_TABLE_ROWS]]
-        )
-    )
+    rows = [[entry[column] for column in columns] for entry in entries[:MAX_TABLE_ROWS]]
+    print(table(columns, rows))
     if len(entries) > MAX_TABLE_ROWS:
         print(f"{len(entries) - MAX_TABLE_ROWS} older anchors not shown; use --json to list all.")
     if not answer["append_only"]:

@@ -300,9 +300,9 @@ def _join_warnings(node: StoredNode) -> list[str]:
 
 
 def _wait_for_voters(node: StoredNode, id: str) -> bool:
-    """Wait until the node has published a join token's state to the other voters.
+    """Wait until the node has published a join token's state to the other voters, if any.
 
-    Return False on a timeout or if the node is not running, and True if there are no other voters.
+    Return False on a timeout or if the node is not running.
     """
     from novacron.security.pki.ledger import Ledger, key_holders
 
@@ -330,7 +330,10 @@ def _token_path(id: str) -> str:
 
 @contextlib.contextmanager
 def _secret_writer(path: str | None) -> Iterator[Callable[[str], object]]:
-    """Yield a writer of a secret to *path*, if given; reserve space lest a full disk lose it."""
+    """Yield a function that writes a secret to the new file *path*, if one is given.
+
+    Space is reserved first, so that a full disk cannot lose the only valid secret.
+    """
     if not path:
         yield lambda secret: None
         return
