@@ -211,10 +211,9 @@ class Tasks:
                 self._unfinished[task.id] = entry
 
     async def rewrite(self, kind: str, change: Callable[[Task], Task]) -> bool:
-        """Apply *change* to the stored tasks of *kind* before :meth:`run`; return whether any
-        changed.
+        """Apply *change* to the stored tasks of *kind*, and return whether any changed.
 
-        After a DatabaseError they are changed only in memory.
+        Call before :meth:`run`. After a DatabaseError they are changed only in memory.
         """
         changes = []
         for entry in self._entries.values():
@@ -288,10 +287,7 @@ class Tasks:
         return entry.task
 
     async def cancel(self, reference: str) -> JsonObject:
-        """Cancel a task and wait for its rollback, or abandon an ended task's failing rollback.
-
-        Raises VmConflictError: the task has already ended.
-        """
+        """Cancel a task and await its rollback, or abandon a failing one. Raises VmConflictError."""
         entry = self._find(reference)
         if entry.task.state in ENDED and entry.task.rollback_error:
             await self._rollbacks.abandon(entry)
