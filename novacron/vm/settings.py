@@ -20,7 +20,7 @@ REFERENCE_LIMITS: Final[Mapping[str, Any]] = {
     "max_length": 128,
     "pattern": r"^[A-Za-z0-9._-]+$",
 }
-"""Of a name, an id, or the first four or more characters of an id."""
+"""For a name, an id, or the first four or more characters of an id."""
 MAX_REPLICATION_INTERVAL_SECONDS: Final = 7 * 86400
 MAX_CPU_MODEL_CHARACTERS: Final = 200
 
@@ -321,12 +321,11 @@ class PolicySettings:
 
 
 class Declaration(Record):
-    """One field of the two classes above."""
+    """One field of :class:`HardwareSettings` or :class:`PolicySettings`."""
 
     name: str
     type: Any
-    default: Any
-    """The default for a new VM."""
+    default: Any  # for a new VM
     hardware: bool
     setting: Setting
     spec_version: int

@@ -101,8 +101,7 @@ class Snapshot(Stored):
     """Disk id to the file that held its content, relative to its pool's directory."""
     memory: str | None = None
     """File of the saved memory, relative to the pool's directory; None: it was not running."""
-    memory_bytes: int = 0
-    """The size of that file."""
+    memory_bytes: int = 0  # the size of that file
     paused_seconds: float = 0.0
     hardware: Hardware | None = None
     """The VM's hardware at the time; None means the current hardware."""
@@ -123,8 +122,7 @@ class Move(Stored):
 
     id: str
     """The same on both nodes."""
-    node: str
-    """Id of the other node."""
+    node: str  # the id of the other node
     node_name: str
     state: Literal["arriving", "arrived", "leaving"]
     """leaving: the destination may already run the VM, so it must not start here."""
@@ -137,11 +135,9 @@ class Move(Stored):
 class Taken(Stored):
     """A fail-over: the lost node that the VM was taken over from."""
 
-    node: str
-    """The lost node's id."""
+    node: str  # the lost node's id
     node_name: str
-    at: float
-    """Seconds since the epoch."""
+    at: float  # seconds since the epoch
     replica_at: float | None = None
     """The time of the replica that the VM was started from, if any."""
     locks: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
@@ -175,6 +171,7 @@ class VmSpec(Hardware, PolicySettings):
 
     @field_serializer("spec_version")
     def _state_version(self, stored: int) -> int:
+        """Serialise ``spec_version`` as the lowest version that can hold this spec."""
         return required_version(self)
 
 
@@ -206,6 +203,7 @@ class Vm(VmSpec):
         return self.generation or (int(self.taken.at * 1000) if self.taken else 0)
 
     def last_takeover(self) -> Taken | None:
+        """Return the VM's most recent fail-over, if any."""
         return self.taken or self.earlier_takeover
 
     def visible_snapshots(self) -> list[Snapshot]:
@@ -213,6 +211,7 @@ class Vm(VmSpec):
         return [snapshot for snapshot in self.snapshots if snapshot.displaced is None]
 
     def hardware(self) -> Hardware:
+        """Return the hardware part of the VM's spec."""
         return Hardware.model_validate(
             {name: getattr(self, name) for name in Hardware.model_fields}
         )

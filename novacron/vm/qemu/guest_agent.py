@@ -30,12 +30,12 @@ TIMEOUT_SECONDS = 5.0
 STALL_SECONDS = 30.0
 """How long the agent may be silent while a command's input or output is transferred."""
 MAX_INPUT_BYTES = 32 * MIB
-"""Of a command's stdin. The agent parses at most 64 MiB, in base64."""
+"""For a command's stdin. The agent parses at most 64 MiB, in base64."""
 MAX_OUTPUT_BYTES = 16 * MIB
-"""Of each of a command's two outputs: the agent discards the rest."""
+"""For each of stdout and stderr: the agent discards the rest."""
 MAX_RESPONSE_BYTES = 4 * MIB
 MAX_RESULT_BYTES = 3 * MAX_OUTPUT_BYTES
-"""Of the response with both outputs, in base64."""
+"""For the response with both outputs, in base64."""
 MAX_STALE_LINES = 100
 """Skipped at the start of a session. An abandoned session leaves two."""
 MAX_SYNC_BYTES = 100
@@ -104,8 +104,7 @@ class ExecResult(Record):
     exit_code: int
     stdout: bytes
     stderr: bytes
-    truncated: bool
-    """Whether the agent discarded output."""
+    truncated: bool  # whether the agent discarded output
 
 
 class GuestAgent:
@@ -263,7 +262,7 @@ class GuestAgent:
 
     @asynccontextmanager
     async def _session(self, within: float, *, stall_only: bool = False) -> AsyncIterator[_Session]:
-        """Open a guest agent session. With *stall_only*, *within* limits only the handshake."""
+        """Open an agent session. With *stall_only*, the timeout limits only the handshake."""
         stream: trio.SocketStream | None = None
         try:
             with trio.fail_after(math.inf if stall_only else within) as scope:
@@ -321,6 +320,7 @@ class _Session:
     async def request(
         self, command: str, arguments: JsonObject, max_bytes: int = MAX_RESPONSE_BYTES
     ) -> Any:
+        """Send a command to the guest agent and return its result. Raises VmError if rejected."""
         await self.send(command, arguments)
         line, _ = await self._read_line(max_bytes)
         match _parse_response(line):

@@ -14,8 +14,7 @@ from novacron.vm.qemu.cpu_models import read_model_names
 
 PROGRAM = "qemu-system-x86_64"
 PACKAGE = "qemu-system-x86"
-MIN_QEMU_VERSION = (6, 2)
-"""Ubuntu 22.04's."""
+MIN_QEMU_VERSION = (6, 2)  # Ubuntu 22.04's
 TIMEOUT_SECONDS = 20.0
 UEFI_FILES = (
     ("/usr/share/OVMF/OVMF_CODE_4M.fd", "/usr/share/OVMF/OVMF_VARS_4M.fd"),
@@ -28,8 +27,7 @@ UEFI_FILES = (
 class Qemu(Record):
     path: str
     version: tuple[int, int]
-    text: str
-    """The full version string."""
+    text: str  # the full version string
     machine_type: str
     """The newest versioned ``pc`` machine type."""
     machine_types: tuple[str, ...] = ()

@@ -54,28 +54,23 @@ MAX_LOG_BYTES = 2 * 1024**2
 class Launch(Record):
     """A request to the launcher to start a program."""
 
-    id: str
-    """Letters, digits and dashes."""
+    id: str  # letters, digits and dashes
     argv: tuple[str, ...]
-    directory: str
-    """The working directory, which is writable."""
+    directory: str  # the working directory, which is writable
     memory_bytes: int = 0
     """The size of the shared memory passed as descriptor 3; 0 for none."""
-    log: str | None = None
-    """The file for stdout and stderr."""
+    log: str | None = None  # the file for stdout and stderr
     read_write: tuple[str, ...] = ()
     """Files and directories that it may use, besides what every QEMU needs of the system."""
     read_only: tuple[str, ...] = ()
-    descriptors: tuple[int, ...] = ()
-    """The caller's descriptors, passed as 4, 5, …"""
+    descriptors: tuple[int, ...] = ()  # the caller's, passed as 4, 5, …
     memory_max: int | None = None
     """The total memory limit in bytes, where the launcher can set cgroup limits."""
     cpu_max: float | None = None
     """The limit in CPUs, likewise."""
     bound: bool = False
     """Whether it dies with the launcher, so that it never runs without its watchdog."""
-    deadline: float | None = None
-    """See :meth:`Launcher.set_watchdog`."""
+    deadline: float | None = None  # see Launcher.set_watchdog
 
 
 class Child(Record):
@@ -86,8 +81,7 @@ class Child(Record):
     started: int
     """Clock ticks since boot; with the pid it identifies a process uniquely."""
     ended: bool
-    status: str
-    """``exit 1`` or ``signal 9``; empty while it runs."""
+    status: str  # "exit 1" or "signal 9"; empty while it runs
     limited: bool
     """Whether the requested limits are enforced."""
 
@@ -124,6 +118,7 @@ class Launcher:
         return int(answer[0]), int(answer[2])
 
     async def installed_version(self) -> int:
+        """Return the version of the launcher binary on disk."""
         return int(await self._run("version"))
 
     async def check_visible(self) -> None:
@@ -249,6 +244,7 @@ class Launcher:
     async def _request(
         self, request: str, *fields: str, descriptors: Sequence[int] = ()
     ) -> tuple[list[str], list[int]]:
+        """Send a request to the launcher, retrying until it is up; return fields and descriptors."""
         packet = "\0".join((request, *fields)).encode("utf-8", "surrogateescape")
         if len(packet) > MAX_REQUEST_BYTES:
             raise VmInvalidError(

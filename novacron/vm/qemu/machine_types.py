@@ -25,7 +25,7 @@ def common_machine_type(qemu: Qemu, others: Iterable[Collection[str]]) -> str:
 
 
 def bootable_machine_type(qemu: Qemu, wanted: str) -> str:
-    """Return *wanted* if supported, else the nearest machine type: least change, most portable."""
+    """Return *requested* if supported, else the nearest machine type: most similar and portable."""
     if wanted in qemu.machine_types:
         return wanted
     version = _version(wanted)

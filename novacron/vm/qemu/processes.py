@@ -1,8 +1,4 @@
-"""Finds and observes the QEMU processes of this host; ``launcher`` starts them.
-
-Pids are reused, so a process is identified by pid and start time. Pid files can be stale: none is
-used.
-"""
+"""Finds this host's QEMU processes, identified by pid and start time; pid files can be stale."""
 
 from __future__ import annotations
 
@@ -18,11 +14,9 @@ from novacron.system_calls import pidfd_open
 class Process(Record):
     """A running QEMU."""
 
-    vm_id: str
-    """The UUID on its command line."""
+    vm_id: str  # the UUID on its command line
     pid: int
-    started: int
-    """Clock ticks since boot."""
+    started: int  # clock ticks since boot
 
 
 async def list_running() -> list[Process]:

@@ -171,6 +171,7 @@ class Monitor:
                 reply.came.set()
 
     def close(self) -> None:
+        """Close the QMP socket."""
         self.closed = True
         self._stream.socket.close()
 
@@ -199,10 +200,7 @@ class _Reply:
 
 
 async def _read_line(stream: trio.SocketStream, rest: bytes = b"") -> tuple[bytes, bytes]:
-    """Return the next line and the data after it.
-
-    Raises trio.BrokenResourceError at EOF, and ValueError if the line is too long.
-    """
+    """Return the next line and the rest. Raises BrokenResourceError at EOF, ValueError if too long."""
     pieces = [rest]
     length = len(rest)
     while b"\n" not in pieces[-1]:

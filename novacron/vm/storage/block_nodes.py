@@ -22,13 +22,16 @@ class RunningVm(Protocol):
     """What a pool driver needs of a VM's QEMU."""
 
     @property
-    def name(self) -> str: ...
+    def name(self) -> str:
+        """The VM's name."""
 
     async def execute(
         self, command: str, arguments: Mapping[str, Any] | None = None, **options: Any
-    ) -> Any: ...
+    ) -> Any:
+        """Run a QMP command on the VM's QEMU and return its result."""
 
-    async def refresh_disks(self) -> None: ...
+    async def refresh_disks(self) -> None:
+        """Reload the mapping from QEMU's block nodes to disk names."""
 
 
 _files: WeakKeyDictionary[RunningVm, dict[str, str]] = WeakKeyDictionary()
