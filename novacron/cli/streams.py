@@ -32,8 +32,7 @@ READ_BYTES = 256 * 1024
 _NORMAL_CLOSE_CODE = 1000
 _DISCONNECT_CODES = (1001, 1006, 1012)
 """Close codes of a stopping node, a broken connection and a restarting gateway."""
-_PEER_LOST = "http.stream_lost"
-"""The problem code sent when a relaying node loses the node that hosts the VM."""
+_PEER_LOST = "http.stream_lost"  # Sent when a relaying node loses the node that hosts the VM.
 
 
 class StreamBrokenError(ApiError, TransientError):

@@ -43,10 +43,7 @@ class TaskFailedError(ApiError, UnavailableError):
 
 
 class TaskRunner:
-    """A context manager that starts a command's tasks and shows their progress.
-
-    Raises ApiError as :func:`novacron.cli.client.client_for` does.
-    """
+    """A context manager that starts a command's tasks and shows their progress; raises ApiError."""
 
     def __init__(self, args: argparse.Namespace) -> None:
         self._args = args

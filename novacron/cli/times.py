@@ -70,10 +70,7 @@ def parse_timestamp(text: object) -> float | None:
 
 
 def parse_time(text: str, zone: timezone | None = None) -> float:
-    """Parse ``2026-12-21 08:12``, ``08:12``, ``yesterday`` or ``2h`` (ago) into a timestamp.
-
-    Times are in *zone*, by default the local time zone.
-    """
+    """Parse ``2026-12-21 08:12``, ``08:12``, ``yesterday`` or ``2h`` (ago); local without *zone*."""
     typed = text.strip().lower().removesuffix(" ago")
     before = parse_duration(typed)
     if before is not None:
