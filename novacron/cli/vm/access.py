@@ -31,11 +31,11 @@ from novacron.standard_streams import discard_stdout
 _KNOWN_HOSTS = "~/.ssh/known_hosts_novacron"
 _LOG_BYTES = 1024 * 1024
 _SETTLE_SECONDS = 0.5
-_EXIT_NOT_RUN = 125
-"""The exit status of ``exec`` when the command's own is unknown, as in Docker."""
+_EXIT_NOT_RUN = 125  # The status of `exec` when the command's own is unknown, as in Docker.
 
 
 def register(actions: Subparsers) -> None:
+    """Add the guest access actions (``vm console``, ``ssh``, ``exec`` and others) to the parser."""
     console = add_node_action(
         actions,
         "console",
@@ -80,10 +80,7 @@ def register(actions: Subparsers) -> None:
         {"0": "success; otherwise the command's status, or 255 if ssh fails"},
     )
     ssh.add_argument(
-        "-l",
-        "--user",
-        metavar="USER",
-        help="login name (default: the image's default user)",
+        "-l", "--user", metavar="USER", help="login name (default: the image's default user)"
     )
     ssh.add_argument("name", metavar="[USER@]NAME", help="VM name")
     ssh.add_argument(
@@ -353,8 +350,7 @@ def default_user(vm: Mapping[str, Any]) -> str:
 def _parse_trailing_options(args: argparse.Namespace, *, short: bool) -> list[str]:
     """Parse novacron's own options after the VM name, and return the remaining arguments.
 
-    Args:
-      short: Also parse single-letter options; ssh has its own.
+    *short* also parses single-letter options; ssh has its own.
     """
     parser = argparse.ArgumentParser(prog=args.parser.prog, add_help=False)
     for action in args.parser._actions:

@@ -23,11 +23,11 @@ from novacron.cli.task_progress import TaskRunner
 from novacron.cli.vm.arguments import parse_name
 from novacron.standard_streams import discard_stdout
 
-_MAX_RESTARTS = 3
-"""How often an export to a file restarts after a disconnect."""
+_MAX_RESTARTS = 3  # How often an export to a file restarts after a disconnect.
 
 
 def register(actions: Subparsers) -> None:
+    """Add the ``vm export`` and ``vm import`` actions to the parser."""
     export = add_node_action(
         actions,
         "export",

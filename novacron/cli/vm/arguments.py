@@ -114,10 +114,7 @@ def parse_image_name(text: str) -> str:
 
 
 def read_keys(text: str) -> list[str]:
-    """Return the SSH public keys in *text*, or in the file that it names.
-
-    Raises ArgumentError if there are none.
-    """
+    """Return the SSH public keys in *text* or in the file it names, or raise ArgumentError."""
     from novacron.vm.cloud_init.ssh_keys import read_ssh_key
 
     if _KEY.match(text.strip()):

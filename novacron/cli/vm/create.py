@@ -29,6 +29,7 @@ _DEFAULT_ISO_DISK_SIZE = "20G"
 
 
 def register(actions: Subparsers) -> None:
+    """Add ``vm create``, ``clone``, ``edit``, ``rename`` and ``release-name`` to the parser."""
     create = add_node_action(
         actions,
         "create",

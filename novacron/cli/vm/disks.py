@@ -22,6 +22,7 @@ from novacron.cli.vm.arguments import parse_name
 
 
 def register(actions: Subparsers) -> None:
+    """Add the ``vm disk`` actions to the parser."""
     disk = add_group(
         actions,
         "disk",

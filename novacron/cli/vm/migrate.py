@@ -20,6 +20,7 @@ from novacron.text import parse_duration as seconds_of
 
 
 def register(actions: Subparsers) -> None:
+    """Add the ``vm migrate`` action to the parser."""
     migrate = add_node_action(
         actions,
         "migrate",

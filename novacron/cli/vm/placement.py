@@ -14,11 +14,11 @@ from novacron.cli.stored import Subparsers
 from novacron.cli.task_progress import EXIT_FAILED, TaskRunner
 from novacron.cli.vm.migrate import format_migration
 
-_UNKNOWN_DISTANCE_SECONDS = 1e5
-"""A distance of at least this much means that the latency to the node is unknown."""
+_UNKNOWN_DISTANCE_SECONDS = 1e5  # From this distance on, the latency to the node is unknown.
 
 
 def register(actions: Subparsers) -> None:
+    """Add the ``vm place`` action to the parser."""
     place = add_node_action(
         actions,
         "place",

@@ -19,6 +19,7 @@ _FORCE_HELP = "power off immediately, without a guest shutdown"
 
 
 def register(actions: Subparsers) -> None:
+    """Add the power actions (``vm start``, ``stop``, ``pause``, ``delete`` and others)."""
     _add_task_action(
         actions, "start", "Start VMs", "Start VMs and wait until they run.", "is running", "web db"
     )

@@ -12,6 +12,7 @@ from novacron.cli.times import format_time
 
 
 def register(actions: Subparsers) -> None:
+    """Add the ``vm recover`` action to the parser."""
     parser = add_node_action(
         actions,
         "recover",

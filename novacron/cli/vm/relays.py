@@ -21,8 +21,7 @@ INPUT, OUTPUT = 0, 1
 async def relay_stdio(client: NodeClient, path: str, what: str) -> None:
     """Relay standard input and output over the stream at *path* until the guest closes it.
 
-    Raises:
-      StreamBrokenError: The stream broke, or ended with input left unsent.
+    Raises StreamBrokenError if the stream broke, or ended with input left unsent.
     """
     unsent = False
 
