@@ -29,8 +29,7 @@ from novacron.security.storage import disk_errors, file_lock, read_file, write_f
 
 _DAY_SECONDS = 86400.0
 _KEY_CONTEXT = b"novacron certificate authority key"
-_HASH_DIGITS = 16
-"""Hex digits of the key hash in a key's file name; 64 bits avoid collisions in a cluster."""
+_HASH_DIGITS = 16  # of the key hash in a key's file name; 64 bits avoid collisions in a cluster
 
 
 class Authority:

@@ -40,8 +40,7 @@ _EXPIRY = Gauge(
 _RENEWALS = Counter("novacron_certificate_renewals_total", "Certificate renewals on this node.")
 
 
-_MAX_PRESENTED = 4
-"""How many certificates of a peer's chain are examined; a handover comes second."""
+_MAX_PRESENTED = 4  # how much of a peer's chain is examined; a handover comes second
 
 
 class PeerIdentity(Record):

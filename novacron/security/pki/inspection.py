@@ -29,8 +29,7 @@ from novacron.security.errors import CertificateError, ClockSetBackError
 
 CA_NAME_PREFIX = "NovaCron authority "  # precedes the cluster name in the CA's common name
 NODE_URI = "urn:novacron:node:"
-AUTHORITY_URI = "urn:novacron:authority"
-"""A URI SAN present only in the certificate of a node that holds the CA key."""
+AUTHORITY_URI = "urn:novacron:authority"  # a URI SAN only of nodes that hold the CA key
 _MAX_CHAIN_LENGTH = 8
 X509_ERRORS: tuple[type[Exception], ...] = (
     ValueError,
