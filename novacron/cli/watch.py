@@ -16,10 +16,8 @@ from novacron.cli.follower import POLL_INTERVAL_SECONDS, RetryingClient
 from novacron.cli.output.tables import cell
 from novacron.errors import ApiError
 
-REFRESH_INTERVAL_SECONDS = 1.0
-"""For commands that no event wakes up."""
-LONG_POLL_SECONDS = 2.0
-"""Short, because changes on other nodes produce no local event."""
+REFRESH_INTERVAL_SECONDS = 1.0  # For commands that no event wakes up.
+LONG_POLL_SECONDS = 2.0  # Short, because changes on other nodes produce no local event.
 
 
 def redraw(shown: str, drawn: int, size: os.terminal_size) -> tuple[str, int]:
@@ -40,6 +38,7 @@ class _CapturedOutput(io.StringIO):
         self._terminal = terminal
 
     def isatty(self) -> bool:
+        """Return whether the real standard output is a terminal."""
         return self._terminal
 
 

@@ -23,6 +23,7 @@ _NAMES_TIMEOUT_SECONDS = 3.0
 
 
 def register(actions: Subparsers) -> None:
+    """Add the ``vm list`` and ``vm show`` actions to the parser."""
     listing = add_node_action(
         actions,
         "list",
@@ -46,10 +47,7 @@ def register(actions: Subparsers) -> None:
         show_vms,
         "Show the details of a VM",
         "Show a VM's settings and state.",
-        [
-            ("novacron vm show web", ""),
-            ("novacron vm show web --json | jq .state", "for scripts"),
-        ],
+        [("novacron vm show web", ""), ("novacron vm show web --json | jq .state", "for scripts")],
     )
     show.add_argument("name", metavar="NAME", help="VM name")
 
@@ -157,7 +155,7 @@ def show_vms(args: argparse.Namespace) -> int:
 
 
 def _with_image_names(client: NodeClient, vm: Vm) -> Vm:
-    """Replace the image ids in *vm* with names; an id stays if the node tells no name for it."""
+    """Replace the image ids in *vm* with names, where the node knows them."""
     ids = {vm["kernel"], vm["initrd"], *(disk["image"] for disk in vm["disks"])} - {None}
     names: dict[str, str] = {}
     # The second is for a VM on another node; it is slower, and older releases lack it.

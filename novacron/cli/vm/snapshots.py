@@ -15,6 +15,7 @@ from novacron.cli.vm.arguments import parse_name
 
 
 def register(actions: Subparsers) -> None:
+    """Add the ``vm snapshot``, ``restore`` and ``snapshots`` actions to the parser."""
     snapshot = add_node_action(
         actions,
         "snapshot",
@@ -26,9 +27,7 @@ def register(actions: Subparsers) -> None:
     snapshot.add_argument("name", metavar="NAME", help="VM name")
     snapshot.add_argument("snapshot", type=parse_name, metavar="SNAPSHOT", help="snapshot name")
     snapshot.add_argument(
-        "--no-memory",
-        action="store_true",
-        help="disks only (crash-consistent); faster and smaller",
+        "--no-memory", action="store_true", help="disks only (crash-consistent); faster and smaller"
     )
     add_task_options(snapshot)
 

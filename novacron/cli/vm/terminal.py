@@ -6,18 +6,15 @@ import os
 import re
 import termios
 import tty
-from types import TracebackType
 from typing import Self
 
-DETACH_KEY = 0x1D
-"""Ctrl-]."""
+DETACH_KEY = 0x1D  # Ctrl-]
 DETACH_SEQUENCES = (b"\x1b[93;5u", b"\x1b[27;5;93~")
 """Ctrl-] as sent by terminals on which the guest has enabled extended key reporting."""
 
 _MODE_SEQUENCE = re.compile(rb"\x1b(?:\[\?([0-9;]+)([hl])|\[([<>=])[0-9;]*u|([=>]))")
 _MAX_SEQUENCE_BYTES = 32
-_ON_BY_DEFAULT = frozenset({b"7", b"25"})
-"""Line wrapping and cursor visibility."""
+_ON_BY_DEFAULT = frozenset({b"7", b"25"})  # Line wrapping and cursor visibility.
 _MODES_TO_RESET = frozenset(
     b"1 7 9 25 47 1000 1002 1003 1004 1005 1006 1015 1016 1047 1049 2004 2026".split()
 )
@@ -78,12 +75,7 @@ class RawMode:
         self.enable()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *exc: object) -> None:
         if self._before is not None:
             # Discard unread input: it was meant for the guest, not the shell.
             termios.tcsetattr(self._descriptor, termios.TCSAFLUSH, self._before)
