@@ -101,7 +101,7 @@ def as_text(report: Report) -> str:
         lines.append("no component was started")
     skipped = sorted(record["name"] for record in report.components if not record["attempts"])
     if skipped:
-        lines += [f"never started: {', '.join(skipped)}", f"never entered: {', '.join(skipped)}"]
+        lines += ["", f"never started: {', '.join(skipped)}"]
     lines += [
         "",
         "own = work + retry sleep + fallback startup; waited = time from the start of the phase.",
