@@ -1,9 +1,8 @@
 """The five durable boot checkpoints, and crash detection from the latest one.
 
-``boot/checkpoint.json`` holds the latest checkpoint: the boot id, the checkpoint name, the
-validated configuration and its digest, the started components, and the pending undo steps. A clean
-stop overwrites it with ``stopped``, and a rollback with ``rolled_back``; any other name means a
-crash.
+``boot/checkpoint.json`` holds the latest: the boot id, the checkpoint name, the validated
+configuration and its digest, the started components, and the pending undo steps. A clean stop
+overwrites it with ``stopped``, and a rollback with ``rolled_back``; any other name means a crash.
 """
 
 from __future__ import annotations
@@ -63,9 +62,8 @@ def state_write_errors(what: str, *, remedy: str) -> Iterator[None]:
 class BootState:
     """The checkpoint, undo journal and last known good configuration in ``DataDirectory.boot``.
 
-    This process must hold the data directory lock. All methods block. ``quarantined`` holds
-    warnings about corrupt files. The constructor raises StateWriteError if a file cannot be read or
-    quarantined.
+    The data directory must be locked. All methods block. ``quarantined`` holds warnings about
+    corrupt files. The constructor raises StateWriteError if a file cannot be read or quarantined.
     """
 
     def __init__(self, data: DataDirectory, boot_id: str) -> None:
@@ -74,8 +72,7 @@ class BootState:
         self._checkpoint_path = data.boot / "checkpoint.json"
         self._journal_path = data.boot / "undo.journal"
         self._known_good_path = data.boot / "last-known-good.json"
-        self._configuration: tuple[str, JsonObject] = ("", {})
-        """The digest and values of the running configuration."""
+        self._configuration: tuple[str, JsonObject] = ("", {})  # digest and values
         self._known_good_lock = threading.Lock()
         self.lock = trio.Semaphore(1, max_value=1)
         """Serializes checkpoints and journal changes, so no step overlaps a checkpoint."""
@@ -148,6 +145,7 @@ class BootState:
         return self._known_good is not None and self._known_good["digest"] != self._configuration[0]
 
     def close(self) -> None:
+        """Close the undo journal's file."""
         self.journal.close()
 
     def _read(self, path: Path, check: Callable[[JsonObject], object]) -> JsonObject | None:
@@ -176,8 +174,7 @@ class BootState:
         try:
             journal = UndoJournal(self._journal_path, mark, pending)
             if journal.damage is not None:
-                # Quarantine a copy: after a crash before the repair, the original must still be
-                # there.
+                # Quarantine a copy: the original must survive a crash before the repair.
                 copy = self._data.quarantine_copy(self._journal_path)
                 self._warn_corrupt(self._journal_path, journal.damage, copy)
                 journal.repair()
@@ -199,6 +196,7 @@ class BootState:
 
 
 def _checkpoint_mark(boot_id: str, name: str) -> str:
+    """Return the ``<boot id>/<name>`` string that identifies a checkpoint in the undo journal."""
     return f"{boot_id}/{name}"
 
 

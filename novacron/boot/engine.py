@@ -1,7 +1,6 @@
 """The boot engine: four phases under cancel scopes, checkpoints, READY, supervision, stop.
 
-It is independent of concrete components. Build it from definitions and options, and ``await
-run()``.
+It knows no concrete component. Build it from definitions and options, and ``await run()``.
 """
 
 from __future__ import annotations
@@ -45,11 +44,9 @@ from novacron.component import (
 
 _log = logging.getLogger("novacron.boot")
 
-SAVE_TIMEOUT_SECONDS = 5.0
-"""How long a stop waits for the boot report to be saved, in case the disk hangs."""
+SAVE_TIMEOUT_SECONDS = 5.0  # how long a stop waits for the boot report, in case the disk hangs
 
-SaveReport = Callable[[JsonObject], str | None]
-"""Durably saves a report and returns its path, or None. Blocks."""
+SaveReport = Callable[[JsonObject], str | None]  # saves durably and returns the path; blocks
 
 
 class Engine:
@@ -61,8 +58,7 @@ class Engine:
       publish: Called synchronously with every event.
       state: The durable boot state; None (benchmarks, tests) persists nothing.
       elapsed: Returns the seconds since process start.
-      hard_exit: Exits immediately; called if tasks still ignore cancellation after the force
-        deadline.
+      hard_exit: Exits at once; called if tasks still ignore cancellation after the force deadline.
     """
 
     def __init__(
@@ -102,8 +98,6 @@ class Engine:
         self._stop_reason: str | None = None
         self._forced = False
         self._code = exits.OK
-
-    # --- public interface ---------------------------------------------------------------------
 
     def request_stop(self, reason: str) -> None:
         """Request an orderly stop, or a rollback during the boot (idempotent)."""
@@ -152,8 +146,6 @@ class Engine:
         root.start_soon(self._save_boot, self.view.report())
         await self._stop_requested.wait()
         return await self._stop()
-
-    # --- boot ---------------------------------------------------------------------------------
 
     async def _boot(self) -> None:
         components: dict[str, list[str]] = {str(phase): [] for phase in PHASES}
@@ -230,6 +222,7 @@ class Engine:
                 await self._write_checkpoint(self._state, name)
 
     async def _write_checkpoint(self, state: BootState, name: str) -> None:
+        """Write a boot checkpoint in a worker thread, and publish how long it took."""
         began = trio.current_time()
         started = [unit.name for unit in self.runtime.units.values() if unit.serving]
         await trio.to_thread.run_sync(state.write_checkpoint, name, started)
@@ -240,6 +233,7 @@ class Engine:
         self._publish(events.CheckpointWritten(name, self.runtime.uptime(), took))
 
     async def _run_phase(self, phase: Phase, total: float) -> None:
+        """Start the components of one boot phase, and wait for them until its deadline."""
         units = [unit for unit in self.runtime.units.values() if unit.phase is phase]
         now = trio.current_time()
         deadline = self.runtime.phase_deadline = min(now + self._options.deadlines[phase], total)
@@ -282,6 +276,7 @@ class Engine:
         self._boot_scope.cancel()
 
     def _on_lost_during_boot(self, unit: Unit, error: BaseException) -> None:
+        """Handle a component that fails during the boot: abort if critical, else use a fallback."""
         if unit.criticality is Criticality.CRITICAL:
             self._fail(unit, error)
         elif self.runtime.has_fallback(unit) and unit.fallback is None:
@@ -319,8 +314,6 @@ class Engine:
                 list(self.view.warnings()),
             )
         )
-
-    # --- run ----------------------------------------------------------------------------------
 
     async def _supervise(self, task_status: trio.TaskStatus[None]) -> None:
         with self._supervision_scope:
@@ -368,8 +361,6 @@ class Engine:
         self._code = exits.FAILED
         self.request_stop(reason)
 
-    # --- stop ---------------------------------------------------------------------------------
-
     async def _stop(self) -> int:
         assert self._stop_reason is not None
         self.view.stage = NodeState.STOPPING
@@ -388,6 +379,7 @@ class Engine:
         return self._code
 
     async def _roll_back(self) -> int:
+        """Stop the components of an aborted boot, undo its side effects, and return the exit code."""
         failure = self.view.failure
         reason = f"{failure['component'] or 'boot'} failed" if failure else str(self._stop_reason)
         began = self.runtime.uptime()
@@ -451,6 +443,7 @@ class Engine:
         self._hard_exit(self._code)
 
     async def _undo_pending(self, checkpoint: str) -> tuple[list[JsonObject], list[JsonObject]]:
+        """Run the pending undo steps and write a final *checkpoint*; return successes and failures."""
         if self._state is None:
             return [], []
         async with self._state.lock:

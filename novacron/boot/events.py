@@ -24,13 +24,14 @@ class Event(Record):
             """The event time, in seconds since process start."""
 
     def as_json(self) -> dict[str, Any]:
+        """Return the boot event as a JSON-serializable dict."""
         return {"event": self.kind, "at": self.at, **_to_json_value(self._asdict())}
 
 
 class BootStarted(Event):
-    """The boot has started: the graph is valid and the data directory is locked.
+    """The boot has started; *components* lists their names by phase, in phase order.
 
-    *components* lists names by phase, in phase order.
+    The graph is valid and the data directory is locked.
     """
 
     kind = "boot_started"

@@ -57,9 +57,7 @@ def check_dependencies_exist(edges: Edges) -> None:
 def topological_order(edges: Edges) -> list[str]:
     """Return the names with dependencies first; ties follow the mapping's order.
 
-    Raises:
-      UnknownDependencyError: A dependency is not in the graph.
-      CycleError: The graph has a cycle.
+    Raises UnknownDependencyError if a dependency is not in the graph, and CycleError for a cycle.
     """
     check_dependencies_exist(edges)
     flow = Dataflow(edges)
@@ -156,18 +154,19 @@ class Stages:
         self._groups = iter(groups)
 
     def begin(self) -> list[str]:
+        """Open the next group of components, and return them for starting."""
         group = next(self._groups, [])
         self._open = set(group)
         return group
 
     def settle(self, name: str) -> list[str]:
+        """Mark a component as settled; return the next group to start once its own is done."""
         self._open.discard(name)
         return [] if self._open else self.begin()
 
 
-SCHEDULES: dict[str, Callable[[Edges], Dataflow | Stages]] = {
+SCHEDULES: dict[str, Callable[[Edges], Dataflow | Stages]] = {  # by ``boot.schedule``; per phase
     "dataflow": Dataflow,
     "level": lambda edges: Stages(levels(edges)),
     "sequential": lambda edges: Stages([name] for name in topological_order(edges)),
 }
-"""By the value of ``boot.schedule``. A schedule sees one phase at a time."""

@@ -10,8 +10,7 @@ from novacron.boot.unit import Unit
 from novacron.component import Health, HealthDepth, HealthState
 from novacron.errors import BootError, TransientError
 
-TICKS_PER_DEADLINE = 20
-"""Expected event loop wake-ups per check deadline; fewer indicates CPU starvation."""
+TICKS_PER_DEADLINE = 20  # expected event loop wake-ups per check; fewer indicates CPU starvation
 
 
 class UnhealthyError(BootError, TransientError):
@@ -23,8 +22,7 @@ class UnhealthyError(BootError, TransientError):
 class HealthMonitor:
     """Checks each running unit in its own task, so that a hung check delays no other.
 
-    After ``failures`` consecutive failed deep checks, the unit is stopped for the supervisor to
-    restart.
+    After ``failures`` consecutive failed deep checks, it is stopped for the supervisor to restart.
     """
 
     def __init__(self, runtime: Runtime, options: HealthOptions) -> None:
@@ -42,6 +40,7 @@ class HealthMonitor:
             self._reconfigured = trio.Event()
 
     async def run(self) -> None:
+        """Check the health of every component periodically, until cancelled."""
         async with trio.open_nursery() as nursery:
             for unit in self._runtime.units.values():
                 nursery.start_soon(self._watch, unit)
@@ -66,6 +65,7 @@ class HealthMonitor:
                 await self.check(unit, HealthDepth.SHALLOW, fresh=True)
 
     def _track_failures(self, unit: Unit, health: Health) -> None:
+        """Count a unit's consecutive failed deep checks, and stop it at the threshold."""
         if health.state is HealthState.UNKNOWN and unit.serving:
             return
         if health.state is not HealthState.UNHEALTHY or not unit.serving:

@@ -60,10 +60,10 @@ class Waterfall:
             if record["attempts"]
         ]
         self.canvas: Final = Canvas(max([*rights, self.left + _PLOT_WIDTH_PX + 80]))
-        self.anchors: Final[dict[str, float]] = {}
-        """Centre line of each component's row."""
+        self.anchors: Final[dict[str, float]] = {}  # centre line of each component's row
 
     def draw(self) -> str:
+        """Draw the whole waterfall chart of the boot, and return it as SVG."""
         self._draw_title()
         top = self.canvas.height
         self.canvas.height += 22.0
