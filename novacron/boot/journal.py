@@ -68,8 +68,7 @@ class UndoStep(Record):
 class UndoJournal:
     """The pending undo steps, in recorded order. Methods block and are thread-safe.
 
-    ``damage`` describes any corruption, or is None. Call :meth:`repair` on a corrupt file before
-    recording anything.
+    ``damage`` describes any corruption, or is None; if set, :meth:`repair` before recording.
     """
 
     def __init__(
@@ -77,8 +76,7 @@ class UndoJournal:
     ) -> None:
         """Load the journal on top of the latest *checkpoint* mark and its *pending* steps.
 
-        Without a checkpoint, every step in the journal counts. Raises OSError if the file is
-        unreadable.
+        Without a checkpoint, every step in the journal counts. Raises OSError if unreadable.
         """
         self._path = path
         self._mark = checkpoint or ""
@@ -108,6 +106,7 @@ class UndoJournal:
 
     @property
     def pending(self) -> list[UndoStep]:
+        """The undo steps that are neither committed nor undone, in recorded order."""
         with self._lock:
             return list(self._steps.values())
 

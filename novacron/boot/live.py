@@ -17,8 +17,7 @@ if TYPE_CHECKING:
     from rich.text import Text
 
 _FRAME_SECONDS: Final = 0.1
-_STOP_TIMEOUT_SECONDS: Final = 1.0
-"""Time for the drawing thread to clear the view: one frame, or the import of rich."""
+_STOP_TIMEOUT_SECONDS: Final = 1.0  # for the thread to clear the view: a frame, or importing rich
 
 _STATE_STYLES: Final = {
     "failed": ("red", "✗", "x"),
@@ -40,8 +39,7 @@ class Row:
         self.name: Final = name
         self.state = "pending"
         self.note = ""
-        self.since = 0.0
-        """When the component entered this state, on the view's clock."""
+        self.since = 0.0  # when the component entered this state, on the view's clock
         self.seconds: float | None = None
 
 
@@ -56,6 +54,7 @@ class BootProgress:
         self.headline = "Booting"
 
     def apply(self, event: events.Event) -> None:
+        """Update the displayed state of phases and components from one boot event."""
         match event:
             case events.BootStarted():
                 for phase, names in event.components.items():
@@ -160,9 +159,11 @@ class LiveView:
         self._offset = 0.0
 
     def start(self) -> None:
+        """Start the thread that draws the boot's progress after the delay."""
         self._thread.start()
 
     def listen(self, event: events.Event) -> None:
+        """Queue a boot event for the drawing thread."""
         if not self._events:
             self._offset = time.monotonic() - event.at
         self._events.append(event)

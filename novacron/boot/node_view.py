@@ -39,8 +39,7 @@ class EngineView:
         self.boot_id = boot_id
         self.pid = pid
         self.started_at = started_at
-        self.stage = NodeState.STARTING
-        """:attr:`state`, but never DEGRADED."""
+        self.stage = NodeState.STARTING  # like `state`, but never DEGRADED
         self.ready_seconds: float | None = None
         self.seconds: float | None = None
         self.prelude: list[JsonObject] = []
@@ -57,6 +56,7 @@ class EngineView:
         self._units: Mapping[str, Unit] = {}
 
     def bind(self, runtime: Runtime, monitor: HealthMonitor) -> None:
+        """Connect the view to the engine's component runtime and health monitor."""
         self._runtime = runtime
         self._monitor = monitor
         self._units = runtime.units
@@ -77,11 +77,13 @@ class EngineView:
         }
 
     def publish_address(self, kind: str, address: str) -> None:
+        """Record an address that the node serves on, such as that of the REST API."""
         # Copy: readers compare with the old one.
         self.addresses = {**self.addresses, kind: address}
 
     @property
     def state(self) -> NodeState:
+        """The node's lifecycle state; DEGRADED if it is ready but a component is impaired."""
         if self.stage is NodeState.READY and self.degraded():
             return NodeState.DEGRADED
         return self.stage
@@ -114,6 +116,7 @@ class EngineView:
         return found
 
     def components(self) -> Sequence[ComponentStatus]:
+        """Return the status of every component."""
         return [unit.status() for unit in self._units.values()]
 
     def component(self, name: str) -> ComponentStatus:
@@ -126,12 +129,15 @@ class EngineView:
         return unit.status()
 
     async def health(self, depth: HealthDepth = HealthDepth.SHALLOW) -> Mapping[str, Health]:
+        """Check every component's health, and return the results by name."""
         return {} if self._monitor is None else await self._monitor.check_all(depth)
 
     def warnings(self) -> Sequence[str]:
+        """Return the node's current warnings for the operator."""
         return tuple(self._warnings)
 
     def warn(self, message: str) -> None:
+        """Add a warning for the operator, unless it is already listed."""
         if message not in self._warnings:
             self._warnings.append(message)
 
@@ -140,6 +146,7 @@ class EngineView:
             self._warnings.remove(message)
 
     def alive(self) -> bool:
+        """Return whether the node is running with no critical component permanently down."""
         return self.stage not in (NodeState.FAILED, NodeState.STOPPED) and not any(
             # A component restarting within its limit is no reason to kill the process.
             unit.criticality is Criticality.CRITICAL
@@ -149,6 +156,7 @@ class EngineView:
         )
 
     def report(self) -> JsonObject:
+        """Build the boot report: the timings, state and failures of phases and components."""
         phases = {phase["name"]: phase for phase in self.phases}
         options = self._runtime.options if self._runtime is not None else None
         path, efficiency = self._critical_path()

@@ -2,7 +2,7 @@
 
 An unresponsive service manager must not fail or delay the boot, so sends are non-blocking and
 errors are logged once. Essential messages (``READY``, ``RELOADING``, ``STOPPING``) are queued when
-the socket is full, and resent by :meth:`Notifier.run`.
+the socket is full, and resent by :meth:`SystemdNotifier.run`.
 """
 
 from __future__ import annotations
@@ -19,11 +19,9 @@ from novacron.boot import events
 
 _log = logging.getLogger("novacron.boot.notify")
 
-_MAX_PENDING: Final = 8
-"""Messages queued while the socket is full; the oldest is dropped first."""
+_MAX_PENDING: Final = 8  # messages queued while the socket is full; the oldest is dropped first
 _RESEND_SECONDS: Final = 0.1
-_EXTEND_FACTOR: Final = 2
-"""Safety factor on timeout extensions: a late datagram would get the whole node killed."""
+_EXTEND_FACTOR: Final = 2  # safety margin: a late timeout extension would get the node killed
 _FULL: Final = (BlockingIOError, InterruptedError)
 
 
@@ -31,10 +29,7 @@ class Notifier:
     """An sd_notify client; a no-op without a service manager. Call :meth:`close` when done."""
 
     def __init__(self, address: str | None, *, watchdog_seconds: float | None = None) -> None:
-        """Create a notifier for the ``NOTIFY_SOCKET`` *address*: a path, ``@name``, or None.
-
-        *watchdog_seconds* is systemd's watchdog timeout.
-        """
+        """Create a notifier for the ``NOTIFY_SOCKET`` *address*: a path, ``@name``, or None."""
         self._address: bytes | str | None = None
         if address is not None:
             if address[:1] == "@":
@@ -75,6 +70,7 @@ class Notifier:
         return None if self._watchdog_seconds is None else self._watchdog_seconds / 2
 
     def ready(self, status: str = "") -> None:
+        """Tell systemd that the node has finished starting or reloading."""
         self._send("READY=1", status=status, keep=True)
 
     def status(self, status: str) -> None:
@@ -82,6 +78,7 @@ class Notifier:
         self._send(status=status)
 
     def stopping(self, status: str = "") -> None:
+        """Tell systemd that the node is shutting down."""
         self._send("STOPPING=1", status=status, keep=True)
 
     def reloading(self) -> None:

@@ -17,7 +17,6 @@ DEFAULT_DEADLINES_SECONDS: Mapping[Phase, float] = MappingProxyType(
         Phase.POST_INIT: 10.0,
     }
 )
-"""The per-phase maximums from the design."""
 
 
 class StopBudget(Record):
@@ -44,7 +43,5 @@ class EngineOptions(Record):
     deadlines: Mapping[Phase, float] = DEFAULT_DEADLINES_SECONDS
     total: float = 30.0
     stop: StopBudget = StopBudget()
-    health: HealthOptions | None = HealthOptions()
-    """None disables periodic health checks."""
-    start_timeouts: Mapping[str, float] = MappingProxyType({})
-    """Seconds by component name, replacing the class's ``start_timeout``."""
+    health: HealthOptions | None = HealthOptions()  # None disables periodic health checks
+    start_timeouts: Mapping[str, float] = MappingProxyType({})  # override seconds, by component

@@ -29,8 +29,7 @@ Abort = Callable[[Unit, BaseException], None]
 class PhaseRun:
     """One run of a boot phase. Call :meth:`begin`, then wait for ``done``.
 
-    *abort* is called, possibly more than once, when a critical unit fails; nothing is launched
-    after that.
+    *abort* is called, possibly repeatedly, when a critical unit fails; nothing is launched then.
     """
 
     def __init__(
@@ -58,6 +57,7 @@ class PhaseRun:
         self.done = trio.Event()
 
     def begin(self) -> None:
+        """Launch the components of the boot phase that can start immediately."""
         self._queue.extend(self._units[name] for name in self._schedule.begin())
         self._launch_queued()
         if self._unsettled == 0:
@@ -85,6 +85,7 @@ class PhaseRun:
         self._pumping = False
 
     def _skip(self, unit: Unit, missing: Unit) -> None:
+        """Skip a component whose required dependency is *missing*, or start its fallback."""
         error = DependencyFailedError(
             f"{unit.name} was not started",
             why=f"its dependency {missing.name} is unavailable",

@@ -30,10 +30,7 @@ class ProcessStart(Record):
 
 
 def process_start() -> ProcessStart:
-    """Determine when this process started. Call early from the main thread, for accuracy.
-
-    Without procfs, the current time is used.
-    """
+    """Determine when this process started (now, without procfs). Call early from the main thread."""
     try:
         with open("/proc/self/stat", "rb") as file:
             stat = file.read()
@@ -58,8 +55,7 @@ def process_start() -> ProcessStart:
 def refine_start(earliest: int, tick: int, now: int, busy: int) -> tuple[int, int]:
     """Return the process start and its uncertainty from its clock tick and *busy* time, in ns.
 
-    If the thread slept for more than a tick, the start of the tick is used, so a boot is never
-    under-reported.
+    If the thread slept for over a tick, the tick's start is used, so a boot is never understated.
     """
     latest = now - busy
     if earliest <= latest < earliest + tick:

@@ -40,6 +40,7 @@ class Definition(Record):
 
     @property
     def dependencies(self) -> tuple[str, ...]:
+        """The names of the component's required and optional dependencies."""
         return self.requires + self.wants
 
 

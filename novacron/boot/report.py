@@ -116,11 +116,9 @@ class Report:
     def __init__(self, data: dict[str, Any]) -> None:
         self.data: Final = data
         self.boot_id: str = data["boot_id"]
-        self.started: float = data["started"]
-        """Epoch seconds of the process start."""
+        self.started: float = data["started"]  # the process start, in seconds since the epoch
         self.state: str = data["state"]
-        self.seconds: float | None = data["seconds"]
-        """Seconds to READY or to failure; None while booting."""
+        self.seconds: float | None = data["seconds"]  # to READY or failure; None while booting
         self.prelude: list[PreludeRecord] = data["prelude"]
         self.phases: list[PhaseRecord] = data["phases"]
         self.components: list[ComponentRecord] = data["components"]
@@ -129,11 +127,7 @@ class Report:
 
     @classmethod
     def from_json(cls, value: Any) -> Self:
-        """Validate and wrap a JSON boot report; unknown fields are preserved for compatibility.
-
-        Raises:
-          ReportError: *value* is not a boot report this code understands.
-        """
+        """Validate and wrap a JSON boot report, preserving unknown fields. Raises ReportError."""
         version = isinstance(value, dict) and value.get("version")
         if type(version) is int and version != VERSION:
             raise ReportError(
@@ -156,6 +150,7 @@ class Report:
         return cls.from_json(value)
 
     def dumps(self, *, indent: int | None = None) -> str:
+        """Serialize the boot report as JSON text."""
         return json.dumps(self.data, indent=indent, ensure_ascii=False, allow_nan=False)
 
     @property

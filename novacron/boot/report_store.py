@@ -1,7 +1,4 @@
-"""The reports of the last boots: ``boot/reports/<UTC time>-<boot id>.json``.
-
-Each report carries a CRC-32; a truncated or corrupt file is quarantined and reported.
-"""
+"""The reports of the last boots, each with a CRC-32: ``boot/reports/<UTC time>-<boot id>.json``."""
 
 from __future__ import annotations
 
@@ -38,8 +35,7 @@ class ReportStore:
     def write(self, report: Report) -> Path:
         """Durably save or replace a boot's report, and delete reports beyond the retention limit.
 
-        Raises:
-          OSError: the disk is full or read-only; nothing was removed.
+        Raises OSError if the disk is full or read-only; nothing is removed then.
         """
         make_directory(self.directory)
         paths = self.paths()
@@ -60,11 +56,9 @@ class ReportStore:
         return sorted(found, key=lambda path: path.name, reverse=True)
 
     def read(self, path: Path) -> Report:
-        """Read one boot report, quarantining the file if it is corrupt.
+        """Read one boot report, or raise ReportNotFoundError.
 
-        Raises:
-          ReportError: The file is corrupt; the message says where it was moved.
-          ReportNotFoundError: The file does not exist.
+        A corrupt file is quarantined, and the ReportError says where it was moved.
         """
         try:
             return read_report(path, checksum_needed=True)
@@ -95,9 +89,7 @@ class ReportStore:
     def find(self, selector: str) -> Report:
         """Find a boot report by position (``-1`` is the latest), boot id prefix, or file path.
 
-        Raises:
-          ReportNotFoundError: Nothing matches, or the id prefix is ambiguous.
-          ReportError: The file is corrupt.
+        Raises ReportNotFoundError unless exactly one matches, and ReportError if it is corrupt.
         """
         paths = self.paths()
         if selector.startswith("-") and selector[1:].isdecimal() and int(selector[1:]) > 0:
@@ -144,9 +136,7 @@ def encode(report: Report) -> bytes:
 def read_report(path: Path, *, checksum_needed: bool = False) -> Report:
     """Read a boot report from any path; one written by ``--report`` has no checksum.
 
-    Raises:
-      ReportNotFoundError: The file is missing or unreadable.
-      ReportError: The file is corrupt or not a boot report.
+    Raises ReportNotFoundError if missing or unreadable, and ReportError if corrupt or not a report.
     """
     try:
         content = path.read_bytes()
