@@ -1,8 +1,7 @@
 """Runs components, with retries and fallbacks. Policy is left to the caller.
 
-One task runs a component from its first attempt to its shutdown. The caller of ``launch`` (a boot
-phase or the supervisor) gets one ``settled`` callback when startup ends; ``unit.state`` has the
-outcome.
+One task runs a component from its first attempt to its shutdown. The caller of ``launch`` (a phase
+or the supervisor) gets one ``settled`` callback when startup ends; ``unit.state`` has the outcome.
 """
 
 from __future__ import annotations
@@ -40,8 +39,8 @@ class StoppedError(BootError, UnavailableError):
 class Runtime:
     """The units of one node and the nursery they live in.
 
-    *origin* is the process start on Trio's clock; all recorded times are relative to it.
-    ``on_lost`` is called when a ready component ends unexpectedly.
+    All times are relative to *origin*, the process start on Trio's clock. ``on_lost`` is called
+    when a ready component ends unexpectedly.
     """
 
     def __init__(
@@ -57,8 +56,7 @@ class Runtime:
         self.origin = 0.0
         self.booting = True
         self.phase_deadline = math.inf
-        self.closing = False
-        """Whether the boot was aborted or the node is stopping; phases then launch nothing."""
+        self.closing = False  # the boot was aborted or the node is stopping: phases launch nothing
         self.on_lost: Callable[[Unit, BaseException], None] = lambda unit, error: None
         self.on_ended: Callable[[Unit], None] | None = None
 
@@ -67,6 +65,7 @@ class Runtime:
         return trio.current_time() - self.origin
 
     def start_timeout(self, unit: Unit) -> float:
+        """Return the seconds that one start attempt of a component may take."""
         return self.options.start_timeouts.get(unit.name, unit.component.start_timeout)
 
     def advance(self, unit: Unit, message: str, extend: float) -> None:
@@ -77,6 +76,7 @@ class Runtime:
         self.publish(events.ComponentProgress(unit.name, message, self.uptime(), extend))
 
     def spawn(self, task: Callable[..., Awaitable[object]], *arguments: object) -> None:
+        """Start a background task in the node's root nursery."""
         assert self.root is not None
         self.root.start_soon(task, *arguments)
 
@@ -172,6 +172,7 @@ class Runtime:
         self.publish(events.ComponentReady(unit.name, now, unit.start_seconds, False))
 
     def _handle_start_failure(self, unit: Unit, deadline: float, settled: Settled) -> None:
+        """Mark a component whose last start attempt failed, and launch its fallback if any."""
         assert unit.failure_error is not None
         if unit.fallback is not None:
             # A restart attempt failed; the fallback keeps running.
@@ -247,6 +248,7 @@ class Runtime:
             self._end_task(unit, invocation)
 
     def has_fallback(self, unit: Unit) -> bool:
+        """Return whether a component may run in a reduced fallback mode when it fails."""
         return unit.criticality is Criticality.DEGRADED and isinstance(
             unit.component, DegradableComponent
         )
@@ -266,6 +268,7 @@ class Runtime:
             )
 
     def _end_task(self, unit: Unit, invocation: Invocation | None) -> None:
+        """Account for the end of a component's task; after its last one, report it as ended."""
         unit.tasks -= 1
         if invocation is not None and invocation.stop_error is not None:
             unit.stop_error = invocation.stop_error

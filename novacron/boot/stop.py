@@ -1,8 +1,7 @@
 """Stopping in reverse dependency order: drain, clean up, force.
 
-Phases stop in reverse order. Within a phase, a component stops as soon as all its dependents have
-stopped. A component that exceeds its deadline does not delay the next. A failed boot is rolled back
-the same way, without draining.
+Phases stop in reverse order, and within one a component stops as soon as all its dependents have.
+One that exceeds its deadline does not delay the next. A rollback is the same, without draining.
 """
 
 from __future__ import annotations
@@ -22,8 +21,7 @@ from novacron.component import Component, ComponentState, Phase
 
 _log = logging.getLogger("novacron.boot")
 
-GRACE_SECONDS = 0.25
-"""Time past the stop deadline before a component that ignores cancellation is abandoned."""
+GRACE_SECONDS = 0.25  # past the stop deadline, before abandoning a unit that ignores cancellation
 
 
 class OrderedStop:
@@ -45,11 +43,11 @@ class OrderedStop:
         self._tie = itertools.count()
         self._progress = trio.Event()
         self._forced = False
-        self.stopped: list[str] = []
-        """Unit names, in the order they finished stopping."""
+        self.stopped: list[str] = []  # unit names, in the order they finished stopping
         self.abandoned: list[Unit] = []
 
     async def run(self) -> None:
+        """Stop the components phase by phase, last phase first."""
         previous, self._runtime.on_ended = self._runtime.on_ended, self._on_ended
         try:
             for phase in reversed(PHASES):

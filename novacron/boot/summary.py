@@ -1,7 +1,4 @@
-"""The summary that ends a boot on the terminal: READY, or why it failed.
-
-Plain ANSI, no library: most boots are over before rich could be imported.
-"""
+"""The terminal summary of a boot, in plain ANSI: most boots end before rich could be imported."""
 
 from __future__ import annotations
 

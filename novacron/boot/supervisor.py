@@ -30,8 +30,7 @@ from novacron.errors import InvalidError
 
 _log = logging.getLogger("novacron.boot")
 
-NOTIFY_TIMEOUT_SECONDS = 5.0
-"""The time limit for a component's ``dependency_changed``."""
+NOTIFY_TIMEOUT_SECONDS = 5.0  # the time limit for a component's ``dependency_changed``
 
 
 class Supervisor:
@@ -70,6 +69,7 @@ class Supervisor:
             self._nursery.start_soon(task, *arguments)
 
     def on_lost(self, unit: Unit, error: BaseException) -> None:
+        """Restart a component that failed at run time, using its fallback meanwhile if it has one."""
         _log.error(
             "component failed at run time: %s",
             error,
@@ -132,6 +132,7 @@ class Supervisor:
         return unit.state is ComponentState.READY
 
     async def _finish_restore(self, unit: Unit) -> None:
+        """Announce a recovered component, stop its fallback, and restart its failed dependents."""
         now = self._runtime.uptime()
         seconds = now - unit.lost_at if unit.lost_at is not None else 0.0
         unit.lost_at = None
@@ -152,6 +153,7 @@ class Supervisor:
                 self._restore_later(dependent, at_once=True)
 
     async def _notify_dependents(self, unit: Unit) -> None:
+        """Call ``dependency_changed`` on each running component that depends on *unit*."""
         for neighbour in (*unit.required_by, *unit.wanted_by):
             component = neighbour.component
             if (

@@ -20,8 +20,7 @@ _log = logging.getLogger("novacron.boot")
 
 T = TypeVar("T")
 
-STEP_TIMEOUT_SECONDS = 30.0
-"""Sized for the slowest undo step, restoring a database backup."""
+STEP_TIMEOUT_SECONDS = 30.0  # sized for the slowest undo step, restoring a database backup
 
 
 class UndoFailedError(BootError, ConflictError):
@@ -42,6 +41,7 @@ class JournalledUndoLog:
         return (await self._write(add)).id
 
     async def discharge(self, step: str) -> None:
+        """Remove an undo step from the journal, because it no longer needs to run."""
         await self._write(partial(self._state.journal.clear, step))
 
     async def _write(self, change: Callable[[], T]) -> T:

@@ -26,8 +26,7 @@ _SERVING = (ComponentState.READY, ComponentState.DEGRADED)
 UNCHECKED = Health(HealthState.UNKNOWN, "not checked yet")
 
 
-FORCED_STOP_SECONDS = 1.0
-"""Enough to close a socket or a file, too short to wait for a peer."""
+FORCED_STOP_SECONDS = 1.0  # enough to close a socket or a file, too short to wait for a peer
 
 
 class StartTimeoutError(BootError, TransientError):
@@ -101,6 +100,7 @@ class Invocation:
                 raise rest from None
 
     async def _shut_down(self) -> None:
+        """Run the component's shutdown, shielded and time-limited, and record any error."""
         self.stopping = True
         with trio.CancelScope(
             shield=True, deadline=trio.current_time() + self._stop_timeout
@@ -198,39 +198,35 @@ class Unit:
         self.state = ComponentState.PENDING
         self.invocation: Invocation | None = None
         self.fallback: Invocation | None = None
-        self.tasks = 0
-        """The number of tasks running this component."""
+        self.tasks = 0  # how many tasks are running this component
         self.stop_asked = False
         self.stop_error: BaseException | None = None
         self.sleep_scope: trio.CancelScope | None = None
         self.eligible: float | None = None
-        self.started: float | None = None
+        self.started: float | None = None  # in the boot; restarts change neither this nor `ready`
         self.ready: float | None = None
-        """``started`` and ``ready`` refer to the boot; restarts do not change them."""
-        self.entered = 0.0
-        """When the latest startup began, during the boot or later."""
+        self.entered = 0.0  # when the latest startup began, during the boot or later
         self.start_seconds: float | None = None
         self.stopped: float | None = None
-        self.attempts: list[JsonObject] = []
-        """The boot's start attempts, for the report; later ones are only counted."""
+        self.attempts: list[JsonObject] = []  # of the boot, for the report; later ones are counted
         self.tries = 0
         self.retry_sleep = 0.0
-        self.fell_back = False
-        """Whether the component ended the boot on its fallback."""
+        self.fell_back = False  # whether the component ended the boot on its fallback
         self.restorations = 0
         self.restoring = False
         self.lost_at: float | None = None
         self.failure: JsonObject | None = None
         self.failure_error: BaseException | None = None
-        self.health = UNCHECKED
-        """The most significant health result; see :meth:`record_health`."""
+        self.health = UNCHECKED  # the most significant result; see record_health
         self._deep_trouble = False
 
     @property
     def serving(self) -> bool:
+        """Whether the component is running, fully or on its fallback."""
         return self.state in _SERVING
 
     def set_state(self, state: ComponentState) -> None:
+        """Set the component's lifecycle state, and update its ``available`` flag."""
         self.state = state
         self.component.available = state in _SERVING
 
@@ -251,6 +247,7 @@ class Unit:
         self.health = health
 
     def record_failure(self, error: BaseException, at: float) -> None:
+        """Store *error* as the component's latest failure, and mark it unhealthy."""
         if not isinstance(error, NovaCronError):
             # A bug: the report needs the traceback.
             _log.error("unexpected exception in component %s", self.name, exc_info=error)
@@ -273,11 +270,13 @@ class Unit:
                 invocation.stop_requested.set()
 
     def force_stop(self) -> None:
+        """Cancel the shutdown of the component and its fallback, or shorten its timeout."""
         for invocation in (self.invocation, self.fallback):
             if invocation is not None:
                 invocation.force()
 
     def status(self) -> ComponentStatus:
+        """Return a snapshot of the component's state, health and dependencies."""
         return ComponentStatus(
             name=self.name,
             phase=self.phase,

@@ -59,6 +59,7 @@ class JsonView(View):
     """Prints each event as a JSON line with a wall-clock ``time``."""
 
     def listen(self, event: events.Event) -> None:
+        """Print a boot event as one JSON line."""
         now = time.time()
         stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(now))
         record = {"time": f"{stamp}.{int(now % 1 * 1000):03d}Z", **event.as_json()}
@@ -69,6 +70,7 @@ class PlainView(View):
     """Prints events as plain timestamped lines, suitable for the journal."""
 
     def listen(self, event: events.Event) -> None:
+        """Print a boot event as a plain line, or the summary when the boot ends."""
         words = describe(event, self.style)
         if isinstance(event, events.NodeReady):
             self.write(summary.format_ready(event, self.style))
@@ -92,6 +94,7 @@ class TerminalView(View):
         self._booting = True
 
     def listen(self, event: events.Event) -> None:
+        """Pass a boot event to the live display, or print it once the display has ended."""
         if isinstance(event, events.BootStarted) and self._draws and self._stream is not None:
             from novacron.boot.live import LiveView
 
@@ -115,6 +118,7 @@ class TerminalView(View):
             self._after_boot(event)
 
     def close(self) -> None:
+        """Stop the live boot display, if it is showing."""
         self._end_live()
 
     def _after_boot(self, event: events.Event) -> None:
