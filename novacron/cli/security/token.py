@@ -330,15 +330,13 @@ def _token_path(id: str) -> str:
 
 @contextlib.contextmanager
 def _secret_writer(path: str | None) -> Iterator[Callable[[str], object]]:
-    """Yield a function that writes a secret to the new file *path*, if one is given.
-
-    Space is reserved first, so that a full disk cannot lose the only valid secret.
-    """
+    """Yield a function that writes a secret to the new file *path*, if one is given."""
     if not path:
         yield lambda secret: None
         return
     with new_file(path) as file:
         try:
+            # Reserve space first, so that a full disk cannot lose the only valid secret.
             os.posix_fallocate(file.fileno(), 0, _RESERVED_BYTES)
         except OSError as exc:
             raise ArgumentError(
