@@ -260,10 +260,8 @@ def connect_port(args: argparse.Namespace) -> int:
     from novacron.cli.vm.relays import relay_stdio
 
     check_output_is_open()
-    path, what = (
-        f"vms/{quote_segment(args.name)}/port/{args.port}",
-        f"port {args.port} of {cell(args.name)}",
-    )
+    path = f"vms/{quote_segment(args.name)}/port/{args.port}"
+    what = f"port {args.port} of {cell(args.name)}"
     follower = RetryingClient(args, _notify)
     # A TCP connection cannot be resumed, so only opening it is retried.
     follower.retry_stream(lambda: run(relay_stdio, follower.client, path, what), 0)
@@ -271,10 +269,7 @@ def connect_port(args: argparse.Namespace) -> int:
 
 
 def _resolve_ssh_target(client: NodeClient, given: str) -> tuple[str, Any]:
-    """Resolve [USER@]NAME[@NODE] to a user and a VM.
-
-    With one @ it means USER@NAME, unless no VM has that name and a node does.
-    """
+    """Resolve [USER@]NAME[@NODE] to a user and a VM; A@B is NAME@NODE if B is only a node."""
     first, at, rest = given.partition("@")
     user, name = (first, rest) if at else ("", first)
     try:
@@ -348,10 +343,7 @@ def default_user(vm: Mapping[str, Any]) -> str:
 
 
 def _parse_trailing_options(args: argparse.Namespace, *, short: bool) -> list[str]:
-    """Parse novacron's own options after the VM name, and return the remaining arguments.
-
-    *short* also parses single-letter options; ssh has its own.
-    """
+    """Parse our options after the VM name (single-letter ones if *short*); return the rest."""
     parser = argparse.ArgumentParser(prog=args.parser.prog, add_help=False)
     for action in args.parser._actions:
         if action.option_strings:

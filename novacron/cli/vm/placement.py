@@ -87,8 +87,7 @@ def format_placement(placement: Mapping[str, Any]) -> str:
     return f"{table(columns, rows, wrap_last=True)}\n\n{conclusion}"
 
 
-_COLUMNS = {"distance": "latency", "fetching": "to fetch"}
-"""Headings of the placement criteria. A node's load has its own column."""
+_COLUMNS = {"distance": "latency", "fetching": "to fetch"}  # A node's load has its own column.
 
 
 def _format_cost(name: str, value: float) -> str:
