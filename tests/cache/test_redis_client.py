@@ -225,7 +225,7 @@ async def test_a_client_certificate_goes_along() -> None:
         )
         await works(own)
         for change, word in (
-            ({"private_key": None}, "not set"),
+            ({"private_key": None}, "no private key"),
             ({"private_key": "file:/nowhere"}, "no such file"),
             ({"certificate": "/nowhere"}, "no such file"),
             ({"ca_certificate": "/nowhere"}, "no such file"),

@@ -120,7 +120,7 @@ async def test_what_was_in_a_file_is_in_etcd_after_the_move(tmp_path: Path) -> N
             await state.apply(Ticket("another", "1", ZERO_REVISION), [])
         await copy_to_etcd(state, member)
         await state.mark_migrated()
-        with pytest.raises(StateUnavailableError, match="moved"):
+        with pytest.raises(StateUnavailableError, match="has migrated"):
             await state.get("k000", eventual=False)
         entries = (await after.list("")).entries
         assert [(e.key, e.value) for e in entries] == [

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 from collections.abc import Iterator
 from pathlib import Path
@@ -237,11 +238,13 @@ def test_names_that_no_certificate_can_have_are_refused_before_anything_is_sent(
 ) -> None:
     token = JoinTokenText("0" * 16, "ncj_…", "0" * 64)
     for names, why in (
-        (["bücher.example"], "'bücher.example' is no host name"),
+        (["bücher.example"], "'bücher.example' is not a valid host name"),
         ([f"n{i}.example" for i in range(20)], "23 names exceed the limit of 16"),
     ):
-        with pytest.raises(RequestRefusedError, match=why):
-            join(DataDirectory(tmp_path), Settings(), ("192.0.2.1", 7400), token, names=names)
+        with socket.socket() as closed:
+            closed.bind(("127.0.0.1", 0))
+            with pytest.raises(RequestRefusedError, match=why):
+                join(DataDirectory(tmp_path), Settings(), closed.getsockname(), token, names=names)
     assert not join_journal.journal_path(DataDirectory(tmp_path)).exists()
 
 

@@ -237,8 +237,8 @@ def test_another_nodes_master_key_is_reported_and_nothing_is_written(tmp_path: P
 @pytest.mark.parametrize(
     ("damage", "why"),
     [
-        (b"", "is empty"),
-        (b"\0" * 512, "is empty"),
+        (b"", "the file is empty"),
+        (b"\0" * 512, "the file is empty"),
         (b"{", "invalid JSON"),
         (b"[1]", "not a JSON object"),
         (b'{"version": 1}', "checksum mismatch"),

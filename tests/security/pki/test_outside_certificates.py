@@ -196,7 +196,7 @@ def broken(kind: str, root: OutsideAuthority) -> tuple[bytes, bytes, bytes]:
         ("other authority", "not signed by a trusted CA", "security.ca_certificate"),
         ("other node", f"is for node {OTHER_ID}", "security.certificate"),
         ("two nodes", "no URI SAN urn:novacron:node", "security.certificate"),
-        ("server alone", "without clientAuth", "security.certificate"),
+        ("server alone", "usage clientAuth", "security.certificate"),
         ("no name", "no URI SAN urn:novacron:node", "security.certificate"),
     ],
 )
