@@ -192,7 +192,7 @@ async def test_a_critical_component_that_requires_a_failed_warning_one_fails_the
     )
 
     assert await stage.engine.run() == 1
-    assert "requires a" in stage.view.report()["failure"]["why"]
+    assert "dependency a" in stage.view.report()["failure"]["why"]
 
 
 async def test_a_degraded_component_serves_its_dependents_on_its_fallback(

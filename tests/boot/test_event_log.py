@@ -37,4 +37,4 @@ async def test_a_boot_that_succeeds_leaves_a_trace_of_what_failed_in_it(
     ) in told
     assert ("WARNING", "broken", "component failed to start: broken failed") in told
     assert ("WARNING", "needy", "component not started: broken failed") in told
-    assert ("INFO", None, "stopping: the test") in told
+    assert ("INFO", None, "stopping the node: the test") in told

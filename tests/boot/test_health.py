@@ -25,7 +25,7 @@ async def test_a_deep_check_without_an_answer(autojump_clock, starved, expected)
     class Unit(SimpleNamespace):
         __hash__ = object.__hash__
 
-    unit = Unit(serving=True, component=component, note_health=lambda depth, health: None)
+    unit = Unit(serving=True, component=component, record_health=lambda depth, health: None)
     health = await HealthMonitor(None, None).check(unit, HealthDepth.DEEP, fresh=True)
     assert health.state is expected
 
@@ -42,7 +42,7 @@ async def test_a_shorter_interval_does_not_wait_for_the_longer_one_to_end(autoju
         __hash__ = object.__hash__
 
     component = SimpleNamespace(health_check=health_check)
-    unit = Unit(serving=True, component=component, note_health=lambda depth, health: None)
+    unit = Unit(serving=True, component=component, record_health=lambda depth, health: None)
     daily = HealthOptions(interval=86400, deep_interval=86400)
     monitor = HealthMonitor(SimpleNamespace(units={"one": unit}), daily)
     with trio.fail_after(3600):

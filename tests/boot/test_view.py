@@ -193,7 +193,7 @@ def test_control_characters_never_reach_the_terminal() -> None:
 def test_plain_lines_tell_each_step_with_its_moment() -> None:
     lines = show("auto", [*BOOT, READY]).splitlines()
     assert lines[:6] == [
-        "[   0.200] boot b1 of 3 components",
+        "[   0.200] boot b1: starting 3 components",
         "[   0.200] phase core",
         "[   0.210] security ready in 10.0 ms",
         "[   0.300] cache: attempt 1 failed, next in 1.0 s: cannot reach the cache: refused. "

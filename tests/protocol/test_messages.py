@@ -76,7 +76,7 @@ def test_types_are_distinct_and_every_field_has_a_check() -> None:
     [
         (Frame(99, encode_payload({})), "unknown type 99"),
         (Frame(Ping.type, encode_payload([1, 2])), "Ping is not a map"),
-        (Frame(Ping.type, encode_payload({"sequence": 1})), "Ping lacks clock_ns"),
+        (Frame(Ping.type, encode_payload({"sequence": 1})), "Ping is missing the field clock_ns"),
         (
             Frame(Ping.type, encode_payload({"sequence": 1, "clock_ns": 1, "x": 1})),
             "Ping has unknown fields",

@@ -52,7 +52,7 @@ def test_what_names_nothing_is_refused_with_the_reason(pattern: str, why: str) -
 def test_a_token_is_narrowed_to_something_and_not_to_too_much() -> None:
     with pytest.raises(TokenInvalidError, match="empty"):
         check_patterns([])
-    with pytest.raises(TokenInvalidError, match=f"{MAX_PATTERNS} at most"):
+    with pytest.raises(TokenInvalidError, match=f"limit is {MAX_PATTERNS}"):
         check_patterns(f"tenant:{number}" for number in range(MAX_PATTERNS + 1))
 
 
