@@ -74,8 +74,7 @@ class BootState:
         self._known_good_path = data.boot / "last-known-good.json"
         self._configuration: tuple[str, JsonObject] = ("", {})  # digest and values
         self._known_good_lock = threading.Lock()
-        self.lock = trio.Semaphore(1, max_value=1)
-        """Serializes checkpoints and journal changes, so no step overlaps a checkpoint."""
+        self.lock = trio.Semaphore(1, max_value=1)  # no journal change may overlap a checkpoint
         self.quarantined: list[str] = []
         self.previous = self._read(self._checkpoint_path, _check_checkpoint)
         self._known_good = self._read(self._known_good_path, _check_known_good)

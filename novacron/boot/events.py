@@ -1,7 +1,6 @@
 """The events that the engine publishes while a node boots, runs and stops.
 
-Listeners are called synchronously from the Trio thread, in order, between two steps of the engine:
-they must neither block nor raise.
+Listeners are called synchronously from the Trio thread, in order: they must not block or raise.
 """
 
 from __future__ import annotations
@@ -196,8 +195,7 @@ class NodeReady(Event):
 class BootFailed(Event):
     """The boot failed and has been rolled back.
 
-    *failure* and *rollback* are the report's objects of those names; *report_path* is the saved
-    report, if it could be written.
+    *failure* and *rollback* are as in the report; *report_path* is None if it could not be saved.
     """
 
     kind = "boot_failed"

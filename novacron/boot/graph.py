@@ -1,7 +1,7 @@
 """The dependency graph of components: order, cycles, critical path, and the start schedules. Pure.
 
-Edges run from a component to those that must be settled (ready, failed or skipped) before it starts.
-Required and optional dependencies count alike here; they differ only in what a failure means.
+Edges run from a component to those that must be settled (ready, failed or skipped) before it
+starts. Required and optional dependencies differ only in what a failure means.
 """
 
 from __future__ import annotations

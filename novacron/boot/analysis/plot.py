@@ -19,9 +19,8 @@ from novacron.boot.report import ComponentRecord, PhaseRecord, Report, finish_ti
 _ROW_PX: Final = 20.0
 _BAR_PX: Final = 12.0
 _PLOT_WIDTH_PX: Final = 860.0
-_CHAR_PX: Final = 6.7
+_CHAR_PX: Final = 6.7  # mean width in the 12 px font, rounded up so names never overlap bars
 _BOLD_CHAR_PX: Final = 7.9
-"""Mean character width of the 12 px font, rounded up so that names never overlap the bars."""
 
 _INK: Final = "#1c2430"
 _MUTED: Final = "#66717f"
