@@ -21,11 +21,9 @@ from novacron.component import ComponentState, Criticality, DegradableComponent
 from novacron.errors import BootError, UnavailableError
 from novacron.retry import Backoff
 
+# Of a phase's remaining time. The rest is reserved for a non-critical component's fallback and
+# dependents, so that its hang cannot fail critical ones.
 NONCRITICAL_TIME_FRACTION = 2 / 3
-"""The fraction of a phase's remaining time that a non-critical component may use.
-
-The rest is reserved for its fallback and dependents, so that its hang cannot fail critical ones.
-"""
 
 Settled = Callable[[Unit], None]
 

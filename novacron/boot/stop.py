@@ -150,11 +150,8 @@ class OrderedStop:
             self._release(unit)
 
 
-async def drain(runtime: Runtime) -> None:
-    """Let components finish in-flight work, last phase first, concurrently within a phase.
-
-    The caller's cancel scope bounds the time. Exceptions are logged.
-    """
+async def drain(runtime: Runtime) -> None:  # the caller's cancel scope bounds the time
+    """Drain components, last phase first, concurrently within a phase; log any exception."""
     for phase in reversed(PHASES):
         units = [
             unit

@@ -1,14 +1,9 @@
 """The supervisor: restarts and restores components that fail at run time.
 
-=========  =====================================================================================
-class      reaction
-=========  =====================================================================================
-critical   stopped with its dependents and restarted in order after a back-off; if its retry
-           budget is exhausted or a critical dependent fails to restart, the node stops cleanly
-           with exit status 1
-degraded   runs its fallback, if any, and is restarted in the background
-warning    stays down while it is restarted in the background
-=========  =====================================================================================
+* critical: stopped with its dependents and restarted in order after a back-off. If its retry budget
+  is exhausted or a critical dependent fails to restart, the node stops cleanly with exit status 1.
+* degraded: runs its fallback, if any, and is restarted in the background.
+* warning: stays down while it is restarted in the background.
 
 Component objects are reused across restarts; dependents are notified by ``dependency_changed``.
 """
@@ -36,8 +31,7 @@ NOTIFY_TIMEOUT_SECONDS = 5.0  # the time limit for a component's ``dependency_ch
 class Supervisor:
     """Restarts components that fail at run time.
 
-    *stop_node* is called with a reason when the node cannot continue, and *on_restored* with a
-    recovered unit before its dependents are notified.
+    *stop_node* ends the node; *on_restored* gets a recovered unit before its dependents are told.
     """
 
     def __init__(

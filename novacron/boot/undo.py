@@ -52,17 +52,16 @@ class JournalledUndoLog:
 
 
 async def undo(state: BootState, runtime: Runtime) -> tuple[list[JsonObject], list[JsonObject]]:
-    """Run the pending undo steps in reverse order; return those that succeeded and failed.
-
-    Failed steps stay pending, as do steps of unknown components, so no side effect is forgotten.
-    """
+    """Undo pending steps in reverse; return those done and failed. Failed ones stay pending."""
     undone: list[JsonObject] = []
     failed: list[JsonObject] = []
     for step in reversed(state.journal.pending):
         entry = {"component": step.component, "kind": step.kind}
         error: Exception | None = None
         unit = runtime.units.get(step.component)
-        handler = unit.component.undo_handlers.get(step.kind) if unit else None
+        handler = (
+            unit.component.undo_handlers.get(step.kind) if unit else None
+        )  # unknown: fails below
         try:
             if handler is None:
                 raise UndoFailedError(

@@ -24,8 +24,6 @@ _log = logging.getLogger("novacron.boot")
 
 _SERVING = (ComponentState.READY, ComponentState.DEGRADED)
 UNCHECKED = Health(HealthState.UNKNOWN, "not checked yet")
-
-
 FORCED_STOP_SECONDS = 1.0  # enough to close a socket or a file, too short to wait for a peer
 
 
@@ -42,11 +40,10 @@ Stop = Callable[[], Awaitable[None]]
 
 
 class Invocation:
-    """One run of a component, from startup to shutdown.
+    """One run of a component: *start* under a deadline, its open nursery, and *stop* exactly once.
 
-    Runs *start* under a deadline, keeps the component's nursery open, and runs *stop* exactly once,
-    even if *start* failed. *stop* is shielded, limited to *stop_timeout* seconds, and runs before
-    the nursery is cancelled. Afterwards, ``error`` is why the run ended (None if on request),
+    *stop* runs even if *start* failed, shielded, limited to *stop_timeout* seconds, and before the
+    nursery is cancelled. Afterwards, ``error`` is why the run ended (None if on request),
     ``was_ready`` whether it became ready, and ``stop_error`` any shutdown failure.
     """
 

@@ -1,6 +1,5 @@
 """Boot output on stdout: a live display, plain lines or JSON lines, then a summary.
 
-:func:`open_view` selects the view, which listens to the engine and is closed by the entry point.
 Output must never slow down or fail a boot, so a closed pipe is ignored. The live display runs in
 its own thread and starts only if the boot is slow, because importing rich costs 35 ms of CPU.
 """
@@ -86,7 +85,6 @@ class TerminalView(View):
     def __init__(
         self, stream: TextIO, style: Style, *, delay: float = 0.3, live: bool = True
     ) -> None:
-        """Show the live display after *delay* seconds, or never if *live* is false."""
         super().__init__(stream, style)
         self._delay = delay
         self._draws = live
@@ -143,10 +141,7 @@ def open_view(
     *,
     delay: float = 0.3,
 ) -> View:
-    """Create the boot view for a ``system.log_format`` value, on *stream* or stdout.
-
-    *format* is auto, console, plain or json; auto means console on a terminal, otherwise plain.
-    """
+    """Create the boot view for a ``system.log_format`` value: auto, console, plain or json."""
     output = sys.stdout if stream is None else stream
     variables = os.environ if environment is None else environment
     try:
