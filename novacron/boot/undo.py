@@ -52,7 +52,10 @@ class JournalledUndoLog:
 
 
 async def undo(state: BootState, runtime: Runtime) -> tuple[list[JsonObject], list[JsonObject]]:
-    """Undo pending steps in reverse; return those done and failed. Failed ones stay pending."""
+    """Run the pending undo steps in reverse order; return those that succeeded and failed.
+
+    Failed steps stay pending, as do steps of unknown components, so no side effect is forgotten.
+    """
     undone: list[JsonObject] = []
     failed: list[JsonObject] = []
     for step in reversed(state.journal.pending):
