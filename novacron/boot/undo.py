@@ -62,9 +62,7 @@ async def undo(state: BootState, runtime: Runtime) -> tuple[list[JsonObject], li
         entry = {"component": step.component, "kind": step.kind}
         error: Exception | None = None
         unit = runtime.units.get(step.component)
-        handler = (
-            unit.component.undo_handlers.get(step.kind) if unit else None
-        )  # unknown: fails below
+        handler = unit.component.undo_handlers.get(step.kind) if unit else None
         try:
             if handler is None:
                 raise UndoFailedError(
