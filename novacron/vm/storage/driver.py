@@ -23,17 +23,13 @@ from novacron.vm.storage.volumes import Volume
 class Capabilities(Record):
     thin_clones: bool
     """Whether a clone of an image in the same pool initially takes no space."""
-    max_chain_length: int
-    """The most volumes in one backing chain."""
+    max_chain_length: int  # the most volumes in one backing chain
 
 
 class VolumeInfo(Record):
-    used_bytes: int
-    """Its space in the pool, without its backing volumes."""
-    stored_bytes: int
-    """The length of what :meth:`PoolDriver.read_stored` yields."""
-    size_bytes: int
-    """The size that a guest sees."""
+    used_bytes: int  # in the pool, without its backing volumes
+    stored_bytes: int  # the length of its stream to another node
+    size_bytes: int  # as a guest sees it
     backing: str = ""
     """The volume or image of the same pool that it is an overlay of."""
 
@@ -59,8 +55,7 @@ class StagedVolume(Record):
     """A received volume that is not yet published. A node restart deletes it."""
 
     publish: Callable[[], Awaitable[None]]
-    discard: Callable[[], Awaitable[None]]
-    """Harmless after *publish*."""
+    discard: Callable[[], Awaitable[None]]  # harmless after publish
 
 
 class PoolDriver(ABC):
@@ -75,8 +70,6 @@ class PoolDriver(ABC):
     def __init__(self, pools: Pools, pool: Pool) -> None:
         self._pools = pools
         self.pool = pool
-
-    # --- Disks -----------------------------------------------------------------------------------
 
     @abstractmethod
     async def create(self, name: str, size_bytes: int, first_bytes: bytes = b"") -> int:
@@ -147,8 +140,6 @@ class PoolDriver(ABC):
     async def has_unmerged(self, vm_id: str, needed: Collection[str]) -> bool:
         """Return whether any overlays of the VM are waiting to be merged."""
 
-    # --- Any volume ------------------------------------------------------------------------------
-
     @abstractmethod
     async def exists(self, name: str) -> bool: ...
 
@@ -187,8 +178,6 @@ class PoolDriver(ABC):
     async def delete_vm_if_empty(self, vm_id: str) -> None:
         """Delete a VM's directory or namespace if it is empty."""
 
-    # --- Records ---------------------------------------------------------------------------------
-
     @abstractmethod
     async def read_records(self, vm_id: str) -> dict[str, bytes]:
         """Return each node's record of a VM, by node id. QEMU cannot modify these."""
@@ -200,8 +189,6 @@ class PoolDriver(ABC):
     @abstractmethod
     async def delete_records(self, vm_id: str, node: str | None = None) -> None:
         """Delete one node's record of a VM, or all records. Idempotent."""
-
-    # --- QEMU ------------------------------------------------------------------------------------
 
     @abstractmethod
     async def prepare(self, name: str, guest: RunningVm | None = None) -> None:
@@ -230,8 +217,6 @@ class PoolDriver(ABC):
     @abstractmethod
     async def switch_action(self, guest: RunningVm, current: str, overlay: str) -> dict[str, Any]:
         """Return the QMP ``transaction`` action that switches the guest's writes to *overlay*."""
-
-    # --- Bytes -----------------------------------------------------------------------------------
 
     @abstractmethod
     def read_stored(self, name: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:

@@ -86,6 +86,7 @@ def links_to_shorten(pool: Pool, links: list[Link]) -> list[Link]:
 
 
 def long_prefix(name: str) -> str:
+    """Return the long prefix that earlier releases put before an overlay's backing file name."""
     return f"../../{posixpath.dirname(name)}/"
 
 
@@ -97,6 +98,7 @@ def missing_error(pool: Pool, name: str) -> VmNotFoundError:
 
 
 def _escape_error(pool: Pool, name: str, other: str) -> VmInvalidError:
+    """Return the error for a backing chain that leads outside the VM's files and images."""
     return VmInvalidError(
         f"cannot use volume {name}",
         why=f"the backing chain leads to {other}, which is neither an overlay of this VM "

@@ -56,6 +56,7 @@ class DirectoryDriver(PoolDriver):
     capabilities = Capabilities(thin_clones=True, max_chain_length=300)
 
     def _changing(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """Return a context that checks that the pool is available before and after a change."""
         return files.changing(self._pools, self.pool)
 
     @contextlib.asynccontextmanager
@@ -63,8 +64,6 @@ class DirectoryDriver(PoolDriver):
         await self._pools.require_space(self.pool, size_bytes, what)
         async with self._changing(), files.creating(self.pool, name) as path:
             yield path
-
-    # --- Disks -----------------------------------------------------------------------------------
 
     async def create(self, name: str, size_bytes: int, first_bytes: bytes = b"") -> int:
         what = "create an empty disk"
@@ -159,6 +158,7 @@ class DirectoryDriver(PoolDriver):
 
     @contextlib.asynccontextmanager
     async def as_qcow2(self, name: str) -> AsyncIterator[Path]:
+        """Yield a temporary, compressed, standalone qcow2 copy of a disk volume."""
         links = await merging.prepare_chain(self.pool, name)
         names = [link.name for link in links]
         base = chains.resolve_backing(names[-1], links[-1].header.backing)
@@ -176,6 +176,7 @@ class DirectoryDriver(PoolDriver):
                 await trio.Path(path).unlink(missing_ok=True)
 
     async def resize(self, name: str, size_bytes: int, guest: RunningVm | None = None) -> int:
+        """Grow a disk volume, through QEMU if its VM is running; return the new size."""
         what, path = "resize the disk", self.pool.path_of(name)
         size_bytes = round_disk_size(size_bytes, what)
         async with self._changing():
@@ -204,6 +205,7 @@ class DirectoryDriver(PoolDriver):
             await merger.run(discarded, delete_only=delete_only)
 
     async def reconcile(self, vm_id: str, owner: VolumeOwner, written: Collection[str]) -> None:
+        """Cancel a leftover merge job, and update the VM's record to the files QEMU writes to."""
         if (guest := owner.guest) is None:
             return
         await block_jobs.cancel(guest)
@@ -218,12 +220,12 @@ class DirectoryDriver(PoolDriver):
         )
         return bool(marked or merging.plan_merges(tree, needed))
 
-    # --- Any volume ------------------------------------------------------------------------------
-
     async def exists(self, name: str) -> bool:
         return await trio.Path(self.pool.path_of(name)).exists()
 
     async def info(self, name: str) -> VolumeInfo:
+        """Return a volume's sizes and backing file."""
+
         def read() -> VolumeInfo:
             path = self.pool.path_of(name)
             status = path.stat()
@@ -241,9 +243,11 @@ class DirectoryDriver(PoolDriver):
             raise chains.missing_error(self.pool, name) from None
 
     async def used_bytes(self, names: Iterable[str]) -> int:
+        """Return the disk space that these volumes take."""
         return await files.used_bytes(self.pool, names)
 
     async def delete(self, name: str) -> None:
+        """Delete a volume's file, if it exists."""
         async with self._changing():
             await files.remove(self.pool, name)
 
@@ -264,6 +268,7 @@ class DirectoryDriver(PoolDriver):
         return await trio.to_thread.run_sync(search)
 
     async def create_vm(self, vm_id: str) -> None:
+        """Create the VM's directory in the pool, unless it exists."""
         async with self._changing():
             await trio.Path(self._directory(vm_id)).mkdir(mode=0o770, exist_ok=True)
 
@@ -271,6 +276,7 @@ class DirectoryDriver(PoolDriver):
         return await trio.Path(self._directory(vm_id)).is_dir()
 
     async def delete_vm(self, vm_id: str) -> None:
+        """Delete the VM's directory with all its volumes."""
         directory = self._directory(vm_id)
 
         def remove() -> None:
@@ -294,9 +300,8 @@ class DirectoryDriver(PoolDriver):
             raise ValueError(f"{vm_id!r} is not a valid VM id")
         return self.pool.path_of(directory_of(vm_id))
 
-    # --- Records ---------------------------------------------------------------------------------
-
     async def read_records(self, vm_id: str) -> dict[str, bytes]:
+        """Return each node's record of a VM in this pool, by node id."""
         found = await self._pools.in_thread(self.pool, partial(records.read, vm_id=vm_id))
         if not found:
             # An unmounted pool would also show no records.
@@ -304,17 +309,18 @@ class DirectoryDriver(PoolDriver):
         return found
 
     async def write_record(self, vm_id: str, node: str, content: bytes) -> None:
+        """Atomically write one node's record of a VM into the pool."""
         await self._pools.require_present([self.pool.name])
         write = partial(records.write, vm_id=vm_id, node=node, content=content)
         await self._pools.in_thread(self.pool, write)
 
     async def delete_records(self, vm_id: str, node: str | None = None) -> None:
+        """Delete one node's record of a VM from the pool, or all its records."""
         await self._pools.require_present([self.pool.name])
         await self._pools.in_thread(self.pool, partial(records.delete, vm_id=vm_id, node=node))
 
-    # --- QEMU ------------------------------------------------------------------------------------
-
     async def prepare(self, name: str, guest: RunningVm | None = None) -> None:
+        """Check a volume's backing chain and shorten long backing names, so that it opens."""
         if guest is None:
             async with self._changing():
                 await merging.prepare_chain(self.pool, name)
@@ -340,6 +346,7 @@ class DirectoryDriver(PoolDriver):
         return await image_locks.acquire(guest, nodes, is_in_use)
 
     def blockdev(self, name: str, format: str = "qcow2") -> dict[str, Any]:
+        """Return the volume's QEMU ``-blockdev`` options."""
         file = {"driver": "file", "filename": str(self.pool.path_of(name)), "discard": "unmap"}
         return {"driver": format, "file": file}
 
@@ -347,6 +354,7 @@ class DirectoryDriver(PoolDriver):
         return [str(self.pool.path_of(name))]
 
     async def node_name(self, guest: RunningVm, name: str) -> str | None:
+        """Return the name of QEMU's block node for a volume; None if it is not open."""
         return (await block_nodes.open_files(guest)).get(
             block_nodes.file_key(self.pool.path_of(name))
         )
@@ -361,6 +369,7 @@ class DirectoryDriver(PoolDriver):
         return node
 
     async def switch_action(self, guest: RunningVm, current: str, overlay: str) -> dict[str, Any]:
+        """Return the QMP action that switches the guest's writes to a new overlay."""
         # QEMU's own node names begin with a character that it refuses from others.
         node, path = f"layer-{secrets.token_hex(8)}", str(self.pool.path_of(overlay))
         data = {
@@ -372,8 +381,6 @@ class DirectoryDriver(PoolDriver):
         }
         block_nodes.register_node(guest, node, path)
         return {"type": "blockdev-snapshot-sync", "data": data}
-
-    # --- Bytes -----------------------------------------------------------------------------------
 
     @contextlib.asynccontextmanager
     async def read_stored(self, name: str) -> AsyncIterator[AsyncIterator[bytes]]:
@@ -398,6 +405,7 @@ class DirectoryDriver(PoolDriver):
         backing: str = "",
         image: Image | None = None,
     ) -> StagedVolume:
+        """Receive a volume from another node into a temporary file, to be published later."""
         place = self.pool.new_temp_path()
         path = place / os.path.basename(name)
         is_disk = path.suffix == ".qcow2"
@@ -442,6 +450,8 @@ class DirectoryDriver(PoolDriver):
             await qemu_img.rebase(path, "", format="", what=what)
 
     async def open_file(self, name: str, *, create: bool = False) -> BinaryIO:
+        """Open or create a large state file in the pool, such as saved memory."""
+
         def open_it() -> BinaryIO:
             opener = partial(os.open, mode=0o600)
             return open(self.pool.path_of(name), "xb" if create else "rb", 0, opener=opener)
@@ -457,11 +467,13 @@ class DirectoryDriver(PoolDriver):
             raise chains.missing_error(self.pool, name) from None
 
     async def read_file(self, name: str) -> bytes:
+        """Return the content of a small state file in the pool."""
         try:
             return await trio.Path(self.pool.path_of(name)).read_bytes()
         except FileNotFoundError:
             raise chains.missing_error(self.pool, name) from None
 
     async def write_file(self, name: str, content: bytes) -> None:
+        """Create or atomically replace a small state file in the pool."""
         async with self._changing(), files.creating(self.pool, name, replace=True) as path:
             await trio.Path(path).write_bytes(content)

@@ -67,6 +67,7 @@ async def remove(pool: Pool, name: str) -> None:
 
 
 async def used_bytes(pool: Pool, names: Iterable[str]) -> int:
+    """Return the disk space that these files of *pool* take; missing ones count as 0."""
     paths = [pool.path_of(name) for name in names]
 
     def add_up() -> int:

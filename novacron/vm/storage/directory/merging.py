@@ -107,6 +107,7 @@ class Merger:
         """The files that the VM's QEMU has open, with their block nodes."""
 
     async def run(self, discarded: Collection[str], *, delete_only: bool) -> None:
+        """Delete the VM's discarded overlays and merge the unneeded ones, until none is left."""
         while True:
             await self._delete_unneeded(discarded)
             if delete_only:
@@ -227,9 +228,8 @@ class Merger:
         header = await trio.to_thread.run_sync(qcow2.read_header, self._pool.path_of(name))
         return chains.resolve_backing(name, header.backing), header.backing_format or "qcow2"
 
-    # --- Files that no QEMU has open ---------------------------------------------------------------
-
     async def _commit_offline(self, merge: Merge) -> None:
+        """Write an overlay into its backing file with qemu-img; no QEMU has them open."""
         lower, upper = (self._pool.path_of(name) for name in merge)
         await prepare_chain(self._pool, merge.upper)
         await qemu_img.commit(upper, what=ACTION, progress=self._progress)
@@ -243,6 +243,7 @@ class Merger:
         await trio.to_thread.run_sync(replace_upper)
 
     async def _stream_offline(self, merge: Merge) -> None:
+        """Copy a backing file's data into its overlay with qemu-img, and delete that file."""
         await prepare_chain(self._pool, merge.upper)
         backing, format = await self._backing_of(merge.lower)
         upper = self._pool.path_of(merge.upper)
@@ -253,9 +254,8 @@ class Merger:
         await trio.to_thread.run_sync(sync, upper)
         await files.remove(self._pool, merge.lower)
 
-    # --- Under a running guest ---------------------------------------------------------------------
-
     async def _stream_live(self, guest: RunningVm, merge: Merge) -> None:
+        """Have the running QEMU copy a backing file into its overlay, and delete that file."""
         arguments = {"device": self._nodes[merge.upper]}
         if backing := (await self._backing_of(merge.lower))[0]:
             reference = chains.backing_reference(merge.upper, backing)

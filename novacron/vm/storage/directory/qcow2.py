@@ -1,7 +1,4 @@
-"""Reads the header and tables of qcow2 files. All functions block.
-
-qemu-img would start a process for each file, and open its whole backing chain.
-"""
+"""Reads qcow2 headers and tables, without qemu-img's process and chain per file. Blocking."""
 
 from __future__ import annotations
 
@@ -33,8 +30,7 @@ _QEMU_LOCK_BYTES = (100, 200)
 
 class Header(Record):
     size_bytes: int
-    backing: str
-    """The backing file as this file names it; empty if it has none."""
+    backing: str  # as this file names it; empty if it has none
     backing_format: str
     backing_offset: int
     cluster_bytes: int

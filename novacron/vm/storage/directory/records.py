@@ -1,7 +1,4 @@
-"""A pool's per-node VM records, ``records/VM/NODE.json``. All functions block.
-
-They are outside the VM's own directory, because its QEMU may write there.
-"""
+"""A pool's per-node VM records, ``records/VM/NODE.json``, out of QEMU's reach. Blocking."""
 
 from __future__ import annotations
 
