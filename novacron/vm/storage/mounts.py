@@ -18,8 +18,7 @@ UNIT_DIRECTORIES = (Path("/etc/systemd/system"), Path("/run/systemd/system"))
 class _Mount(Record):
     parent_id: str
     device: str
-    root: Path
-    """The directory of the file system that is shown at :attr:`point`."""
+    root: Path  # the directory of the file system that is shown at the mount point
     point: Path
     type: str
 

@@ -21,13 +21,10 @@ from novacron.vm.errors import VmError, VmUnavailableError
 from novacron.vm.storage import qemu_img
 
 ALLOCATION: Final = "base:allocation"
-ZERO: Final = 2
-"""Flag of an extent in the context :data:`ALLOCATION`."""
+ZERO: Final = 2  # an extent flag in the context ALLOCATION
 BITMAP: Final = "qemu:dirty-bitmap:"
-DIRTY: Final = 1
-"""Flag of an extent in the context of a bitmap."""
-MAX_RANGE_BYTES: Final = GIB
-"""For a request without a payload."""
+DIRTY: Final = 1  # an extent flag in the context of a bitmap
+MAX_RANGE_BYTES: Final = GIB  # for a request without a payload
 REQUEST_TIMEOUT_SECONDS: Final = 120.0
 FLUSH_SECONDS: Final = 3600.0
 """A flush waits for all that the page cache holds of the disk, which may be tens of GiB."""
@@ -76,16 +73,20 @@ class Export:
         return export
 
     async def read(self, offset: int, length: int) -> memoryview:
+        """Read a byte range of the disk over NBD."""
         # Before the data the server repeats the offset.
         return memoryview(await self._request(_READ, offset, length, flags=_UNFRAGMENTED))[8:]
 
     async def write(self, offset: int, data: bytes) -> None:
+        """Write *data* to the disk over NBD."""
         await self._request(_WRITE, offset, len(data), data)
 
     async def zero(self, offset: int, length: int) -> None:
+        """Fill a byte range of the disk with zeros over NBD."""
         await self._request(_WRITE_ZEROES, offset, length)
 
     async def flush(self) -> None:
+        """Ask the NBD server to make earlier writes durable."""
         await self._request(_FLUSH, 0, 0)
 
     async def extents(self, offset: int, length: int) -> list[Extent]:

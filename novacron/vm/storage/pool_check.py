@@ -1,4 +1,4 @@
-"""Compares a pool's files and backing chains with the node's records. Reads only names and qcow2 headers."""
+"""Compares a pool's files and backing chains with the node's records, by names and headers."""
 
 from __future__ import annotations
 
@@ -23,10 +23,8 @@ _TRASH = "`novacron pool check --repair` moves it to the trash"
 class Finding(Record):
     pool: str
     kind: Literal["absent", "missing", "broken", "orphan", "unmerged"]
-    file: str
-    """Relative to the pool."""
-    owner: str
-    """The id of the VM or image that the file belongs to, as far as that is known."""
+    file: str  # relative to the pool
+    owner: str  # the id of the file's VM or image, if known
     summary: str
     remedy: str
 

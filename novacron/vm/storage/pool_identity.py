@@ -89,6 +89,7 @@ def _new_content() -> bytes:
 
 
 def _link_or_write(draft: Path, path: Path, content: bytes) -> None:
+    """Create *path* exclusively as a hard link to *draft*, or by writing if links fail."""
     try:
         os.link(draft, path)
     except OSError as exc:
@@ -104,10 +105,8 @@ class KnownPool(Record):
     """What the node remembers about a configured pool."""
 
     path: str
-    id: str = ""
-    """Empty while the pool is new: nothing was stored in it yet."""
-    mount_point: str = ""
-    """Where the file system of a new pool was seen mounted."""
+    id: str = ""  # empty while the pool is new: nothing was stored in it yet
+    mount_point: str = ""  # where a new pool's file system was seen mounted
 
 
 class KnownPools:
@@ -120,6 +119,7 @@ class KnownPools:
         self._unsaved = False
 
     def get(self, name: str) -> KnownPool | None:
+        """Return the remembered path and identity of pool *name*, if any."""
         with self._lock:
             return self._load().get(name)
 

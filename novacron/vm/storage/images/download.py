@@ -32,8 +32,7 @@ IDLE_TIMEOUT_SECONDS = 30.0
 MAX_STALLED_ATTEMPTS = 5
 """Consecutive connections that may fail without delivering new data."""
 MAX_ATTEMPTS = 100
-RETRY_DELAY_SECONDS = 1.0
-"""Doubled for each attempt without progress."""
+RETRY_DELAY_SECONDS = 1.0  # doubled for each attempt without progress
 MAX_REDIRECTS = 10
 CHUNK_BYTES = 4 * MIB
 RETRYABLE_STATUSES = {408, 425, 429, 500, 502, 503, 504}
@@ -105,8 +104,7 @@ class _Transfer:
         self._connection: Connection | None = None
         self._proxy: proxies.Proxy | None = None
         self._validator = ""
-        self.size = 0
-        """The file's total bytes; 0 if the server does not report them."""
+        self.size = 0  # total bytes; 0 if the server does not report them
 
     async def connect(self) -> None:
         """Request the rest of the file, following redirects."""
@@ -208,6 +206,7 @@ class _Transfer:
         return False
 
     async def aclose(self) -> None:
+        """Close the current HTTP connection."""
         if self._connection is not None:
             await self._connection.aclose()
 

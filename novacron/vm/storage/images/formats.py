@@ -14,8 +14,7 @@ Kind = Literal["disk", "iso", "boot"]
 Format = Literal["qcow2", "raw"]
 
 SECTOR_BYTES = 512
-DATA_FILE_FLAG = 4
-"""One of qcow2's incompatible feature bits."""
+DATA_FILE_FLAG = 4  # one of qcow2's incompatible feature bits
 MAX_DISK_BYTES = 64 * 1024 * GIB
 HEAD_BYTES = 64 * KIB + SECTOR_BYTES
 ISO_DESCRIPTOR_OFFSET = 32 * KIB
@@ -64,15 +63,14 @@ FILE_SYSTEMS = (
 class ImageFormat(Record):
     kind: Kind
     format: Format
-    size_bytes: int
-    """The size of the disk in the image."""
+    size_bytes: int  # of the disk in the image
 
 
 def detect_format(file: BinaryIO, size: int, name: str, wanted: Kind | None = None) -> ImageFormat:
     """Detect the format of an image *file* of *size* bytes; *name* appears in errors.
 
-    With *wanted* ``boot`` (kernel or initrd), any content is accepted. With ``disk``, a raw file
-    needs no known signature, since some operating systems have none. Raises VmInvalidError.
+    With *expected_kind* ``boot`` (kernel or initrd), any content is accepted. With ``disk``, a raw
+    file needs no known signature, as some systems have none. Raises VmInvalidError.
     """
     if size == 0:
         raise _import_error(name, "the file is empty", "check the source, then copy the file again")
@@ -116,6 +114,7 @@ def truncated_error(name: str, why: str) -> VmInvalidError:
 
 
 def _qcow2_size(head: bytes, size: int, name: str) -> int:
+    """Validate an imported qcow2 file's header and return its virtual disk size."""
     if len(head) < 72:
         raise truncated_error(name, f"only {size} bytes")
     fields = struct.unpack(">4xIQIIQIIQQIIQ", head[:72])

@@ -18,8 +18,7 @@ from novacron.vm.storage.pools import Pool, Pools
 
 BLOCK_BYTES = 64 * KIB
 ZEROS = bytes(BLOCK_BYTES)
-BATCH_BYTES = MIB
-"""Enough to justify a call to a worker thread."""
+BATCH_BYTES = MIB  # enough to justify a call to a worker thread
 SPACE_CHECK_INTERVAL_BYTES = 64 * MIB
 
 Progress = Callable[[int, int], None]
@@ -31,10 +30,8 @@ class Received(Record):
 
     pool: str
     path: Path
-    name: str
-    """The original file name."""
-    source: str
-    """The name, or the URL without credentials."""
+    name: str  # the original file name
+    source: str  # the name, or the URL without credentials
     sha256: str
     size_bytes: int
 
@@ -55,6 +52,7 @@ class Writer:
         return self
 
     def write(self, data: bytes | bytearray) -> None:
+        """Append and hash *data*, leaving holes for blocks of zeros."""
         self._hash.update(data)
         view = memoryview(data)
         while view:

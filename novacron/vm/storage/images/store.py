@@ -22,7 +22,6 @@ from novacron.vm.storage.pools import Pool, Pools, publish
 
 SUFFIXES = {"qcow2": ".qcow2", "raw": ".raw"}
 INDEX_SUFFIX = ".index"
-"""Of the file that :mod:`novacron.vm.storage.images.page_index` builds."""
 KNOWN_SUFFIXES = re.compile(r"(\.(qcow2?|img|raw|iso|bin|boot|disk))+$", re.I)
 
 
