@@ -1,4 +1,4 @@
-"""``python -m novacron`` is ``novacron``."""
+"""Runs the ``novacron`` command for ``python -m novacron``."""
 
 import sys
 

@@ -70,19 +70,21 @@ class Pool(Record):
     shared: bool = False
     node: str = ""
     """This node's id, if the pool is shared: each node deletes only its own unfinished files."""
-    driver: str = "directory"
-    """A key of :data:`novacron.vm.storage.drivers.DRIVERS`."""
+    driver: str = "directory"  # a key of drivers.DRIVERS
 
     @property
     def images(self) -> Path:
+        """The directory that holds the pool's images."""
         return self.path / "images"
 
     @property
     def vms(self) -> Path:
+        """The directory that holds the VMs' directories."""
         return self.path / "machines"
 
     @property
     def incoming(self) -> Path:
+        """The directory for unfinished files."""
         return self.path / "incoming"
 
     def path_of(self, file: str) -> Path:
@@ -101,10 +103,8 @@ class Space(Record):
 
 class PoolStatus(Record):
     state: Literal["available", "new", "absent"]
-    id: str = ""
-    """The identity that the node remembers; empty if it knows none yet."""
-    error: PoolUnavailableError | None = None
-    """Why the pool is absent."""
+    id: str = ""  # the identity that the node remembers, if any
+    error: PoolUnavailableError | None = None  # why the pool is absent
 
 
 class PoolEvidence(Protocol):
@@ -112,11 +112,9 @@ class PoolEvidence(Protocol):
 
     def recorded(self, pool: str) -> Mapping[str, str]:
         """Map the relative path of each VM and image recorded in *pool* to its name."""
-        ...
 
     async def identity_on_peers(self, pool: str) -> str:
         """Return the identity that another node knows for the shared *pool*, if any."""
-        ...
 
 
 class Pools:
@@ -203,12 +201,12 @@ class Pools:
             await trio.sleep(PEER_POLL_INTERVAL_SECONDS)
 
     async def _check_unless_new(self, pool: Pool) -> None:
+        """Check that *pool* is present and writable, unless it is new and still uninitialised."""
         if pool.name == LOCAL or (await self.refresh(pool)).state != "new":
             await self.check(pool)
 
-    # --- The last known state: no I/O ------------------------------------------------------------
-
     def status(self, pool: Pool) -> PoolStatus:
+        """Return the pool's state at the last poll, without I/O."""
         return self._status[pool.name]
 
     def stamp(self, pool: Pool) -> str:
@@ -261,8 +259,6 @@ class Pools:
         async with trio.open_nursery() as nursery:
             for pool in self._pools.values():
                 nursery.start_soon(poll, pool)
-
-    # --- The state now ---------------------------------------------------------------------------
 
     async def refresh(self, pool: Pool) -> PoolStatus:
         """Re-read the identity of *pool* and return its status, without initialising a new pool."""
@@ -376,6 +372,7 @@ class Pools:
         return status
 
     async def _identify_once(self, pool: Pool, on_peers: str, *, initialize: bool) -> PoolStatus:
+        """Read the pool's identity with a timeout, store its status and signal any change."""
         before = self._status[pool.name]
         status = PoolStatus("absent", before.id, _timeout_error(pool))
         # The lock blocks changes until leftovers are removed, and orders the results.
@@ -389,6 +386,7 @@ class Pools:
         return status
 
     async def _identify_locked(self, pool: Pool, on_peers: str, initialize: bool) -> PoolStatus:
+        """Verify or adopt the pool's identity and remove leftovers. The pool's lock is held."""
         pool = self._pools[pool.name]
         try:
             status = await self.in_thread(pool, self._verify_identity)
@@ -434,6 +432,7 @@ class Pools:
     def _adopt(
         self, recorded: Mapping[str, str], on_peers: str, initialize: bool, pool: Pool
     ) -> PoolStatus:
+        """Remember or create the identity of a pool seen for the first time, if it is mounted."""
         path, known = str(pool.path), self._known.get(pool.name)
         found = pool_identity.read_identity(pool.path)
         if on_peers and not found:

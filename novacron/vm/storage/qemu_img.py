@@ -49,8 +49,6 @@ Progress = Callable[[float], None]
 
 
 class ResourceLimits(Record):
-    """The resource limits of one call."""
-
     memory_bytes: int
     cpu_seconds: int
 
@@ -219,6 +217,7 @@ def kill_orphans() -> None:
 
 
 def _is_orphan(pid: str) -> bool:
+    """Return whether a qemu-img or qemu-nbd process was started by a node that has exited."""
     found = re.search(
         rb"(?:^|\0)%s=(\d+) (\d+)\0" % STARTED_BY.encode(), _read_proc_file(pid, "environ")
     )
@@ -273,9 +272,6 @@ async def _read_output(
                 progress(min(1.0, float(part) / 100))
         elif len(kept) < MAX_OUTPUT_BYTES:
             kept += chunk
-
-
-# --- Subcommands -------- -------------------------------------------------------------------------
 
 
 async def find_corruption(path: Path, *, what: str, stall_seconds: float = 3600.0) -> str:

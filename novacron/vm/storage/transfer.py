@@ -42,9 +42,6 @@ def owned_pools(vm: Vm) -> set[str]:
     return {volume.pool for volume in volumes_of(vm)} | {vm.pool}
 
 
-# --- The source ------------------------------------------------------------------------------------
-
-
 async def snapshot_files(
     pools: Pools, vm: Vm, images: Iterable[Image]
 ) -> tuple[list[SnapshotFile], dict[str, str]]:
@@ -105,9 +102,6 @@ async def is_staged(pools: Pools, pool: Pool, file: str) -> bool:
     """Return whether any node has received *file* into *pool* but not yet published it."""
     pattern = f"*/{os.path.basename(file)}"
     return await pools.in_thread(pool, lambda pool: any(pool.incoming.glob(pattern)))
-
-
-# --- The destination -------------------------------------------------------------------------------
 
 
 async def has_files(pools: Pools, pool: Pool, vm_id: str) -> bool:
@@ -229,6 +223,7 @@ class Staging:
             await self.discard()
 
     async def publish(self) -> None:
+        """Move the received snapshot files to their final names."""
         for staged in self._files.values():
             await staged.publish()
 

@@ -33,11 +33,8 @@ _MAX_L1_BYTES: Final = 32 * 1024**2
 
 
 class Overlay(Record):
-    """A qcow2 file, as its header describes it."""
-
     name: str
-    backing: str
-    """The backing file as the header names it; empty: it has none."""
+    backing: str  # as the header names it; empty if it has none
     size_bytes: int
     written: bool
     modified_at: float
@@ -54,12 +51,9 @@ class Overlay(Record):
 
 
 class TrashedVm(Record):
-    """A VM's directory in the trash."""
-
     directory: str
     vm_id: str
-    vm_name: str
-    """Empty if the directory name does not include it."""
+    vm_name: str  # empty if the directory name does not include it
     moved_at: float
 
 
@@ -173,6 +167,8 @@ async def file_names(pool: Pool, directory: str) -> list[str]:
 
 
 async def used_bytes(pool: Pool, directory: str) -> int:
+    """Return the disk space that a directory in the trash takes."""
+
     def run() -> int:
         return sum(path.lstat().st_blocks * 512 for path in pool.path_of(directory).rglob("*"))
 

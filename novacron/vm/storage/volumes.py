@@ -51,7 +51,7 @@ def variables_file(vm_id: str) -> str:
 
 
 def check_growth(now: int, size: int) -> None:
-    """Raise VmInvalidError if resizing a disk from *now* to *size* bytes would shrink it."""
+    """Raise VmInvalidError if resizing a disk from *current* to *size* bytes would shrink it."""
     if size < now:
         raise VmInvalidError(
             "cannot shrink a disk",
