@@ -38,13 +38,7 @@ def _undo_migration(arguments: Mapping[str, Any]) -> None:
 
 
 class Database(PatientComponent, ObservableComponent):
-    """Opens the configured database engine. Do not cache :attr:`store`: a restart replaces it.
-
-    Only the configured engine is imported.
-
-    Args:
-      security: Started first; provides the server credentials and the cluster identity.
-    """
+    """The node's database component. Do not cache :attr:`store`: a restart replaces it."""
 
     name: ClassVar[str] = COMPONENT
     phase: ClassVar[Phase] = Phase.CORE
@@ -63,7 +57,6 @@ class Database(PatientComponent, ObservableComponent):
     ) -> None:
         self._settings = settings
         self.path = Path(settings.path or data.database / "novacron.db")
-        """The SQLite database file."""
         self._dependencies = Dependencies(security, identity, settings, data, node, undo, progress)
         self._engine: Engine[Any] | None = None
         self._store: Store | None = None
@@ -80,10 +73,7 @@ class Database(PatientComponent, ObservableComponent):
         return self._store
 
     def preflight(self) -> None:
-        """Check that the credentials are readable or that the SQLite file can be created.
-
-        Raises DatabaseError or SecretReferenceError. Contacts no server and opens no database.
-        """
+        """Check that the credentials are readable or the SQLite file can be created; open nothing."""
         if self._settings.engine == "postgresql":
             from novacron.database.postgresql.target import Target
 
@@ -107,6 +97,7 @@ class Database(PatientComponent, ObservableComponent):
 
     @property
     def complete(self) -> trio.Event:
+        """The event that is set once the database is usable."""
         assert self._engine is not None
         return self._engine.complete
 
@@ -130,6 +121,7 @@ class Database(PatientComponent, ObservableComponent):
         return await self._engine.health(self._store, depth)
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the database's location and its statement and connection counts."""
         if self._engine is None or self._store is None:
             return {}
         return {**self._engine.describe(self._store), **self._store.statistics()._asdict()}

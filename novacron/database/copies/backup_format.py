@@ -4,7 +4,7 @@
     u16        format version
     u16        reserved, 0
     u32        length of the header
-    header     MessagePack: see :class:`Header`
+    header     MessagePack: see :class:`BackupHeader`
     frames     each a u32 length, not 0, and one Zstandard frame that states its content's size:
                MessagePack ``[index of the table in the header, [row, …]]``, at most MAX_ITEMS rows
     u32        0

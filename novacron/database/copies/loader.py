@@ -21,8 +21,6 @@ _ROWS_PER_REPORT: int = 256
 
 
 class LoadedTable(Record):
-    """A table that was loaded and verified."""
-
     table: str
     rows: int
     checksum: str
@@ -43,9 +41,7 @@ def check_revision(snapshot: Snapshot) -> None:
 def load(snapshot: Snapshot, destination: Destination, report: Report) -> list[LoadedTable]:
     """Copy *snapshot* into *destination* and verify it by reading it back. Does not commit.
 
-    Raises:
-      BackupInvalidError: the tables or rows do not match the schema.
-      DatabaseCorruptError: the data read back differs from what was written.
+    Raises BackupInvalidError on a schema mismatch, DatabaseCorruptError if the read-back differs.
     """
     total = sum(table.rows for table in snapshot.tables)
     report("creating tables", 0, total)

@@ -23,8 +23,6 @@ from novacron.units import NodeId
 
 
 class Finding(Record):
-    """One problem that verification found."""
-
     what: str
     remedy: str
 
@@ -103,10 +101,12 @@ class Operations(ABC):
         """Check the database without changing it. *full* also checks indexes against tables."""
 
     @abstractmethod
-    def revision(self) -> str | None: ...
+    def revision(self) -> str | None:
+        """Return the database's schema revision; None if it has no schema."""
 
     @abstractmethod
-    def migrate(self, report: Report) -> MigrationResult: ...
+    def migrate(self, report: Report) -> MigrationResult:
+        """Migrate the database to the newest schema revision."""
 
     @abstractmethod
     def open_snapshot(self) -> Snapshot: ...
@@ -205,10 +205,7 @@ def format_timestamp(seconds: float) -> str:
 def schema_findings(
     found: dict[str, str], definitions: Callable[[sqlite3.Connection], dict[str, str]], differs: str
 ) -> list[Finding]:
-    """Compare the schema *found* with the newest schema, and return the differences.
-
-    Both engines share the migrations, so SQLite is the model. *differs* formats a mismatch.
-    """
+    """Return how the schema *found* differs from the newest, as SQLite (same migrations) has it."""
     with closing(sqlite3.connect(":memory:")) as model:
         model.executescript(SQLITE_SNAPSHOT.read_text(encoding="utf-8"))
         wanted = definitions(model)

@@ -56,9 +56,11 @@ class PostgresqlOperations(Operations):
 
     @property
     def owner(self) -> Owner:
+        """The cluster that a restored database belongs to."""
         return Owner("cluster", self._authorities()[0])
 
     def status(self) -> dict[str, Any]:
+        """Return the database's schema state, size, server details and running nodes."""
         more: dict[str, Any] = {"size": None}
         try:
             with self._open(changing=False) as session:
@@ -98,6 +100,7 @@ class PostgresqlOperations(Operations):
 
     @contextmanager
     def exclusive_access(self, what: str, *, force: bool) -> Iterator[None]:
+        """Open a writable session; unless *force*, refuse while nodes use the database."""
         with self._open(changing=True) as session:
             self._session, self._force = session, force
             if not force:

@@ -30,10 +30,7 @@ from novacron.database.store import DatabaseCorruptError, DatabaseUnavailableErr
 def verify_postgresql(
     session: Session, place: str, owns: Callable[[Owner], bool], *, full: bool
 ) -> Verification:
-    """Check the database without changing it. Raises DatabaseError if it is inaccessible.
-
-    *full* also reads every row and, with amcheck, checks every index against its table.
-    """
+    """Check the database; *full* also reads every row and runs amcheck. Raises DatabaseError."""
     findings: list[Finding] = []
     notes: list[str] = []
     for check in (

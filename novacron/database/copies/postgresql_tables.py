@@ -42,7 +42,7 @@ SNAPSHOT_MODE: Final = "ISOLATION LEVEL REPEATABLE READ READ ONLY"
 
 
 class PostgresqlSnapshot:
-    """The database as seen by the open transaction of *session*, which :meth:`close` closes.
+    """The database as the open transaction of *session* sees it; :meth:`close` closes *session*.
 
     Raises DatabaseError if the database has no NovaCron schema or cannot be read.
     """
@@ -74,6 +74,7 @@ class PostgresqlDestination:
         self._revision = revision
 
     def prepare(self) -> tuple[Table, ...]:
+        """Drop the old tables, then create and return the empty ones of the snapshot's revision."""
         existing = ", ".join(map(quoted, table_names(self._session.row)))
         if existing:
             # No CASCADE: objects that others built on these tables are not ours to drop.
@@ -123,10 +124,7 @@ class PostgresqlDestination:
         yield from copy_out(self._session, table)
 
     def finish(self, authority: str) -> None:
-        """Set the sequences, migrate to the newest revision and record the owner.
-
-        Raises DatabaseError if a migration fails, which aborts the transaction.
-        """
+        """Set sequences, migrate and record the owner. A DatabaseError aborts the transaction."""
         self._change.upgrade()
         for table, column in self._session.fetch(
             "SELECT c.relname, a.attname FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid"

@@ -39,10 +39,9 @@ _INTEGERS: Final = range(-(2**63), 2**63)
 
 
 class BackupFile:
-    """An open backup file as a :class:`~novacron.database.copies.tables.Snapshot`.
+    """An open backup file. Use :attr:`tables` only after :meth:`verify`.
 
-    Use :attr:`tables` only after :meth:`verify`. The file stays open in between, so that what was
-    verified is what is read.
+    The file stays open in between, so that what was verified is what is read.
     """
 
     def __init__(self, path: Path) -> None:
@@ -58,7 +57,6 @@ class BackupFile:
         self.owner: Owner | None = self.header.owner
         self.tables = self.header.tables
         self.sha256 = ""
-        """Set by :meth:`verify`."""
         self._frames: Iterator[tuple[int, list[Row]]] | None = None
         self._held: tuple[int, list[Row]] | None = None
 
@@ -86,8 +84,6 @@ class BackupFile:
                 return
             self._held = None
             yield from held[1]
-
-    # --- Parts -----------------------------------------------------------------------------------
 
     def _read_header(self) -> Header:
         prefix = self._file.read(PREFIX.size)

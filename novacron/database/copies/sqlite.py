@@ -49,9 +49,11 @@ class SqliteOperations(Operations):
 
     @property
     def owner(self) -> Owner:
+        """This node, which a restored database belongs to."""
         return Owner("node", self._node_id)
 
     def status(self) -> dict[str, Any]:
+        """Return the database file's schema state and size, and the node that is using it."""
         node = running_node(self._data)
         if not self._path.exists():
             return self._status(None, node=node, size=None)
@@ -165,10 +167,7 @@ class SqliteOperations(Operations):
 
 
 def running_node(data: DataDirectory) -> str | None:
-    """Describe the process that holds the lock on the data directory, or return None.
-
-    Reads /proc/locks: trying the lock could make a node that is just starting fail.
-    """
+    """Describe the data directory's lock holder, from /proc/locks: locking could fail a boot."""
     try:
         place = data.lock.stat()
         with open("/proc/locks", encoding="ascii") as locks:

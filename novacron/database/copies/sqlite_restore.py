@@ -42,10 +42,7 @@ from novacron.units import NodeId
 
 @contextmanager
 def lock_out_node(data: DataDirectory, what: str) -> Iterator[None]:
-    """Hold the data directory's lock during the operation *what*, so that no node can start.
-
-    Raises DatabaseInUseError if a node is running on *data*.
-    """
+    """Lock the data directory so that no node can start; DatabaseInUseError if one is running."""
     try:
         lock = DataDirectoryLock(data, f"“novacron database {what}”")
     except DataDirectoryBusyError as error:
