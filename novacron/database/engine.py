@@ -29,8 +29,6 @@ S = TypeVar("S", bound=Store)
 
 
 class Dependencies(Record):
-    """The component's constructor arguments."""
-
     security: Security
     identity: Identity
     settings: DatabaseSettings
@@ -54,8 +52,7 @@ class Engine(ABC, Generic[S]):
     async def open(self, nursery: trio.Nursery) -> S:
         """Open the store, verify its integrity and owner, and migrate it to the latest schema.
 
-        Raises:
-          DatabaseError: The database is unusable; retryable if that may be temporary.
+        Raises DatabaseError if the database is unusable; retryable if that may be temporary.
         """
 
     async def close(self) -> None:
@@ -65,7 +62,8 @@ class Engine(ABC, Generic[S]):
             await store.close()
 
     @abstractmethod
-    async def health(self, store: S, depth: HealthDepth) -> Health: ...
+    async def health(self, store: S, depth: HealthDepth) -> Health:
+        """Check the health of the database behind *store*."""
 
     @abstractmethod
     def describe(self, store: S) -> Mapping[str, Any]:

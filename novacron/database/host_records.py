@@ -68,12 +68,7 @@ COMMIT;
         return {row[0] for row in rows}
 
     async def apply(self, *changes: Change) -> None:
-        """Apply all *changes* atomically and durably.
-
-        Raises:
-          DatabaseConflictError: A name is already in use.
-          DatabaseError: The disk is full or has failed.
-        """
+        """Apply all *changes* atomically and durably. DatabaseConflictError if a name is in use."""
 
         def work(raw: sqlite3.Connection) -> None:
             for change in changes:

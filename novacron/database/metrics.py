@@ -34,5 +34,6 @@ class StatementCounter:
         ERRORS.inc(error.code)
 
     def statistics(self, engine: str, waiting: int, connections: int) -> StoreStatistics:
+        """Return the counts of reads, writes, errors, waiting calls and connections."""
         reads, writes, errors = self.counts.values()
         return StoreStatistics(engine, reads, writes, errors, waiting, connections)

@@ -47,10 +47,7 @@ class SqliteSnapshot:
     engine = "sqlite"
 
     def __init__(self, path: Path, *, busy_timeout: float) -> None:
-        """Open *path* and begin reading, waiting up to *busy_timeout* seconds for a lock.
-
-        Raises DatabaseError if the file is corrupt, foreign, too new, empty or unreadable.
-        """
+        """Begin reading *path*; DatabaseError if it is corrupt, foreign, too new or unreadable."""
         self.place = str(path)
         self._path = path
         with read_errors(path), errors_as_corruption(path):
@@ -87,10 +84,7 @@ class SqliteSnapshot:
 
 
 class SqliteDestination:
-    """A new SQLite file with the schema of *revision*, for the loader to fill.
-
-    Raises SQLite's own errors. Usable only after :meth:`finish`; always close it.
-    """
+    """A new SQLite file to load. Raises SQLite's errors; call :meth:`finish`, always close it."""
 
     def __init__(self, path: Path, node_id: NodeId, revision: str) -> None:
         self.place = str(path)
@@ -104,6 +98,7 @@ class SqliteDestination:
         self._raw = open_scratch(path)
 
     def prepare(self) -> tuple[Table, ...]:
+        """Begin the load transaction, empty the tables and return them."""
         self._raw.execute("BEGIN IMMEDIATE").close()
         tables = sqlite_tables(self._raw)
         for table in tables:
@@ -112,6 +107,7 @@ class SqliteDestination:
         return tables
 
     def load(self, table: Table, rows: Iterable[Row]) -> None:
+        """Insert *rows* into *table*. Raises BackupInvalidError if they violate the schema."""
         values = ", ".join("?" * len(table.columns))
         insert = f"INSERT INTO {quoted(table.name)} ({column_list(table)}) VALUES ({values})"
         try:

@@ -82,7 +82,6 @@ class Report(Protocol):
 
     def __call__(self, step: str, rows: int = 0, total: int = 0, size: int = 0, /) -> None:
         """Report that *step* has done *rows* of *total* rows and *size* bytes."""
-        ...
 
 
 class Snapshot(Protocol):
@@ -98,7 +97,6 @@ class Snapshot(Protocol):
 
     def rows(self, table: Table) -> Iterator[Row]:
         """Yield all rows of *table*. Read each table to its end, in the order of :attr:`tables`."""
-        ...
 
     def close(self) -> None: ...
 
@@ -110,15 +108,12 @@ class Destination(Protocol):
 
     def prepare(self) -> tuple[Table, ...]:
         """Create and return the empty tables of the snapshot's revision."""
-        ...
 
     def load(self, table: Table, rows: Iterable[Row]) -> None:
         """Insert *rows*, whose columns are in the order of *table*."""
-        ...
 
     def rows(self, table: Table) -> Iterator[Row]:
         """Read back the inserted rows, with the columns of *table*."""
-        ...
 
 
 class RowChecksum:

@@ -42,8 +42,6 @@ ZSTD_LEVEL = 3
 
 
 class Backup(Record):
-    """A backup that was written."""
-
     path: Path
     header: Header
     size: int

@@ -13,7 +13,6 @@ context.configure(
 with context.begin_transaction():
     context.run_migrations()
     if connection.dialect.name == "sqlite":
-        # Store the revision in the file header too, to distinguish a flipped bit from a newer
-        # schema.
+        # Also in the file header, to distinguish a flipped bit from a newer schema.
         revision = context.get_context().get_current_revision()
         connection.execute(text(f"PRAGMA user_version={int(revision or '0')}"))

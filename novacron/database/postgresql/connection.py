@@ -94,10 +94,9 @@ class Connection:
         raw.nonblocking = 1
         raw.enter_pipeline_mode()
 
-    # --- State -----------------------------------------------------------------------------------
-
     @property
     def usable(self) -> bool:
+        """Whether the connection is open and has no unread results."""
         return not self._closed and not self._expected and self._raw.status != _BAD
 
     @property
@@ -133,8 +132,6 @@ class Connection:
             self._closed = True
             trio.lowlevel.notify_closing(self._descriptor)
             self._raw.finish()
-
-    # --- Exchange --------------------------------------------------------------------------------
 
     async def exchange(
         self, steps: Sequence[Step], deadline: float, mode: Mode | None = None
@@ -353,8 +350,7 @@ class Connection:
                 )
 
     def _on_notice(self, result: pq.abc.PGresult) -> None:
-        """Handle a libpq notice: a commit cancelled while awaiting a standby succeeds with a
-        warning."""
+        """Note a libpq warning that a commit was cancelled while it awaited a standby."""
         if is_unreplicated_warning(result):
             self._answer.unreplicated = True
 
@@ -367,17 +363,14 @@ class Connection:
         self.close()
         raise ConnectionLostError(why) from cause
 
-    # --- Interruption ----------------------------------------------------------------------------
-
     async def _cancel_statement(self, answer: Response) -> None:
-        """Cancel the running statement and read its outcome; raise ConnectionLostError if that fails."""
+        """Cancel the running statement and read its outcome, or raise ConnectionLostError."""
         with trio.move_on_after(CANCEL_TIMEOUT_SECONDS):
             await self._flush()
             await self._send_cancel_request()
             overflowed, answer.overflow = answer.overflow, False
             while self._expected:
-                # If the statement had already finished, its result is read as usual, up to the row
-                # limit.
+                # A statement that had already finished is read as usual, up to the row limit.
                 await self._read_results(answer)
                 overflowed, answer.overflow = overflowed or answer.overflow, False
             answer.overflow = overflowed

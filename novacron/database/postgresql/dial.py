@@ -213,8 +213,10 @@ def settings_query(pinned: Mapping[str, str]) -> str:
 
 
 def check_settings(pinned: Mapping[str, str], row: Callable[[str], Row], where: str) -> None:
-    """Reject a connection pooler by checking that the *pinned* session settings arrived. They must
-    be queried: PgBouncer passes on exactly the ones that the server reports itself."""
+    """Reject a connection pooler by checking that the *pinned* session settings arrived.
+
+    They must be queried: PgBouncer passes on exactly the ones that the server reports itself.
+    """
     for (name, wanted), value in zip(pinned.items(), row(settings_query(pinned)), strict=True):
         if value != wanted:
             raise pooler_error(

@@ -49,9 +49,8 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
         self._authorities: tuple[str, ...] = ()
         self._timelines = TimelineGuard()
 
-    # --- Boot ------------------------------------------------------------------------------------
-
     async def open(self, nursery: trio.Nursery) -> PostgresqlStore:
+        """Open the store; if the server is unavailable, keep connecting in the background."""
         target = Target(
             self._settings.postgresql,
             query_timeout=self._settings.query_timeout,
@@ -97,7 +96,7 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
             await trio.sleep(REPORT_INTERVAL_SECONDS)
 
     async def _open_connection(self, target: Target, within: float = math.inf) -> Connection:
-        """Connect *within* seconds, verify the database's cluster, and migrate it if needed."""
+        """Connect in time, verify the database's cluster, and migrate the schema if needed."""
         with trio.move_on_after(within) as scope:
             with closed_on_error(await dial(target, verify=False)) as connection:
                 if await self._is_ready(connection):
@@ -139,8 +138,6 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
         # This also ends a wait for another node if the boot is cancelled.
         trio.from_thread.check_cancelled()
         trio.from_thread.run_sync(self._report_progress, message)
-
-    # --- Serving ---------------------------------------------------------------------------------
 
     async def health(self, store: PostgresqlStore, depth: HealthDepth) -> Health:
         """Check the database's health; an unavailable server is only degraded. Unhealthy restarts
@@ -191,6 +188,7 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
         check_authority(row[1], self._authorities, f"the database at {store.pool.server}")
 
     def describe(self, store: PostgresqlStore) -> Mapping[str, Any]:
+        """Return the server's address and the start of any outage, for the statistics."""
         found: dict[str, Any] = {"server": store.pool.server}
         if store.pool.outage is not None:
             found["away_since"] = store.pool.outage.since

@@ -10,6 +10,7 @@ depends_on = None
 
 
 def upgrade() -> None:
+    """Create the node identity, heartbeat and registration tables."""
     op.create_table(
         "node_identity",
         sa.Column("slot", sa.Integer, sa.CheckConstraint("slot = 1"), primary_key=True),

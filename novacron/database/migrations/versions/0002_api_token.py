@@ -10,6 +10,7 @@ depends_on = None
 
 
 def upgrade() -> None:
+    """Create the API token table."""
     op.create_table(
         "api_token",
         sa.Column("id", sa.Text, primary_key=True),

@@ -10,6 +10,7 @@ depends_on = None
 
 
 def upgrade() -> None:
+    """Create the cluster identity table."""
     op.create_table(
         "cluster_identity",
         sa.Column("slot", sa.Integer, sa.CheckConstraint("slot = 1"), primary_key=True),

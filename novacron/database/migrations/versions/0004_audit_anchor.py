@@ -10,6 +10,7 @@ depends_on = None
 
 
 def upgrade() -> None:
+    """Create the audit checkpoint table."""
     op.create_table(
         "audit_anchor",
         sa.Column("node_id", sa.Text, primary_key=True),
