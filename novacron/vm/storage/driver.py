@@ -21,8 +21,7 @@ from novacron.vm.storage.volumes import Volume
 
 
 class Capabilities(Record):
-    thin_clones: bool
-    """Whether a clone of an image in the same pool initially takes no space."""
+    thin_clones: bool  # whether a clone of an image in the same pool initially takes no space
     max_chain_length: int  # the most volumes in one backing chain
 
 
@@ -30,8 +29,7 @@ class VolumeInfo(Record):
     used_bytes: int  # in the pool, without its backing volumes
     stored_bytes: int  # the length of its stream to another node
     size_bytes: int  # as a guest sees it
-    backing: str = ""
-    """The volume or image of the same pool that it is an overlay of."""
+    backing: str = ""  # the volume or image of the same pool that it is an overlay of
 
 
 class VolumeOwner(Protocol):

@@ -17,8 +17,7 @@ from novacron.vm.errors import VmInvalidError, VmNotFoundError
 from novacron.vm.storage.directory import qcow2
 from novacron.vm.storage.pools import Pool
 
-SAFE_PATH_BYTES = 2048
-"""Half of PATH_MAX: another node may mount the pool at a longer path."""
+SAFE_PATH_BYTES = 2048  # half of PATH_MAX: another node may mount the pool at a longer path
 
 
 class Link(Record):

@@ -103,8 +103,7 @@ class Merger:
         self._progress = progress
         self._committed: set[str] = set()
         self._tree: dict[str, str] = {}
-        self._nodes: dict[str, str] = {}
-        """The files that the VM's QEMU has open, with their block nodes."""
+        self._nodes: dict[str, str] = {}  # block nodes of the files that QEMU has open
 
     async def run(self, discarded: Collection[str], *, delete_only: bool) -> None:
         """Delete the VM's discarded overlays and merge the unneeded ones, until none is left."""
