@@ -24,11 +24,7 @@ class _Mount(Record):
 
 
 def mount_points() -> set[Path]:
-    """Return the host's mount points.
-
-    Bind mounts of a directory onto itself are ignored: systemd creates them for
-    ``ReadWritePaths=``, even on an empty mount point.
-    """
+    """Return the host's mount points, except the self-binds of systemd's ``ReadWritePaths=``."""
     mounts: dict[str, _Mount] = {}
     for line in _read_lines(MOUNTINFO):
         id, parent_id, device, root, point, *rest = line.split(" ")

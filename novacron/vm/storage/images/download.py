@@ -29,8 +29,7 @@ if TYPE_CHECKING:
     from novacron.http.client import Connection
 
 IDLE_TIMEOUT_SECONDS = 30.0
-MAX_STALLED_ATTEMPTS = 5
-"""Consecutive connections that may fail without delivering new data."""
+MAX_STALLED_ATTEMPTS = 5  # consecutive connections that may fail without delivering new data
 MAX_ATTEMPTS = 100
 RETRY_DELAY_SECONDS = 1.0  # doubled for each attempt without progress
 MAX_REDIRECTS = 10

@@ -18,8 +18,7 @@ DATA_FILE_FLAG = 4  # one of qcow2's incompatible feature bits
 MAX_DISK_BYTES = 64 * 1024 * GIB
 HEAD_BYTES = 64 * KIB + SECTOR_BYTES
 ISO_DESCRIPTOR_OFFSET = 32 * KIB
-ISO_PADDING_BYTES = 150 * 2 * KIB
-"""The padding that some CD writers put after the last file."""
+ISO_PADDING_BYTES = 150 * 2 * KIB  # what some CD writers put after the last file
 
 FOREIGN_DISKS = (
     # offset, magic, description, qemu-img format name
