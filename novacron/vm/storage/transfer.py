@@ -228,6 +228,7 @@ class Staging:
             await staged.publish()
 
     async def discard(self) -> None:
+        """Delete the received files that were not published."""
         self._discarded = True
         while self._files:
             await self._files.popitem()[1].discard()
