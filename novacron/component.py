@@ -39,12 +39,9 @@ class Phase(enum.StrEnum):
 class Criticality(enum.StrEnum):
     """What a component's failure means for the node."""
 
-    CRITICAL = "critical"
-    """Halt: roll back and exit 1."""
-    DEGRADED = "degraded"
-    """Retry, then continue with the component's fallback; restored in the background."""
-    WARNING = "warning"
-    """Log and continue; restored in the background."""
+    CRITICAL = "critical"  # halt: roll back and exit 1
+    DEGRADED = "degraded"  # retry, then use the component's fallback; restored in the background
+    WARNING = "warning"  # log and continue; restored in the background
 
 
 class HealthState(enum.StrEnum):
@@ -63,6 +60,7 @@ class HealthDepth(enum.Enum):
 
     @property
     def deadline(self) -> float:
+        """The health check's timeout, in seconds."""
         return self.value
 
 
@@ -82,12 +80,9 @@ class ComponentState(enum.StrEnum):
     STARTING = "starting"
     RETRYING = "retrying"
     READY = "ready"
-    DEGRADED = "degraded"
-    """Serving on its fallback."""
-    FAILED = "failed"
-    """Not serving; restored in the background unless it was critical."""
-    SKIPPED = "skipped"
-    """Never started, because a required dependency failed."""
+    DEGRADED = "degraded"  # serving on its fallback
+    FAILED = "failed"  # not serving; restored in the background unless it was critical
+    SKIPPED = "skipped"  # never started, because a required dependency failed
     STOPPING = "stopping"
     STOPPED = "stopped"
 
@@ -95,8 +90,7 @@ class ComponentState(enum.StrEnum):
 class NodeState(enum.StrEnum):
     STARTING = "starting"
     READY = "ready"
-    DEGRADED = "degraded"
-    """READY, but at least one component serves on its fallback or is down."""
+    DEGRADED = "degraded"  # ready, but a component serves on its fallback or is down
     STOPPING = "stopping"
     FAILED = "failed"
     STOPPED = "stopped"
@@ -218,7 +212,7 @@ class FileChange(Record):
 
 
 class ReloadableComponent(Component):
-    """The design's ``ConfigurableComponent``: takes new settings at run time (SIGHUP)."""
+    """A component that applies new settings at run time (SIGHUP)."""
 
     reloadable_keys: ClassVar[frozenset[str]]
     """Dotted configuration keys that :meth:`reload` can apply; all others need a restart."""
@@ -257,11 +251,9 @@ class UndoLog(Protocol):
         It is undone if the boot fails before the next checkpoint or, with *until_stop*, if the node
         dies at any time without :meth:`discharge`.
         """
-        ...
 
     async def discharge(self, step: str) -> None:
         """Drop an undo step whose effect the component has itself undone or made permanent."""
-        ...
 
 
 class Progress(Protocol):
@@ -272,7 +264,6 @@ class Progress(Protocol):
 
         Never past the phase's deadline. Also notifies systemd and the live view.
         """
-        ...
 
 
 class ComponentStatus(Record):
@@ -295,54 +286,54 @@ class NodeView(Protocol):
     """A component's view of the node it runs in. Provided by the engine."""
 
     @property
-    def boot_id(self) -> str: ...
+    def boot_id(self) -> str:
+        """The unique id of this boot of the node."""
+
     @property
-    def state(self) -> NodeState: ...
+    def state(self) -> NodeState:
+        """The node's lifecycle state, such as starting or ready."""
+
     @property
     def started_at(self) -> float:
         """Wall-clock time of the process start, seconds since the epoch."""
-        ...
 
     @property
     def ready_seconds(self) -> float | None:
         """Seconds from the kernel's process start to READY; None before."""
-        ...
 
     @property
     def addresses(self) -> dict[str, str]:
         """Addresses served on: ``rest``, ``metrics``, ``peer``, ``dwcp`` → ``host:port``."""
-        ...
 
     def publish_address(self, kind: str, address: str) -> None:
         """Publish the address of a component's listener once it is bound."""
-        ...
 
-    def components(self) -> Sequence[ComponentStatus]: ...
-    def component(self, name: str) -> ComponentStatus: ...
+    def components(self) -> Sequence[ComponentStatus]:
+        """Return the status of every component."""
+
+    def component(self, name: str) -> ComponentStatus:
+        """Return the status of component *name*."""
+
     async def health(self, depth: HealthDepth = HealthDepth.SHALLOW) -> Mapping[str, Health]:
         """Return every component's health by name; shallow results may be up to 5 s old."""
-        ...
 
     def degraded(self) -> Sequence[JsonObject]:
         """Return the components that are degraded or down; empty unless the node is degraded.
 
         Each has ``name``, ``why`` and, if known, ``remedy``, ``key`` and ``fallback``.
         """
-        ...
 
-    def warnings(self) -> Sequence[str]: ...
+    def warnings(self) -> Sequence[str]:
+        """Return the node's current warning messages."""
+
     def warn(self, message: str) -> None:
         """Add a warning to the summary, the report and ``status``, without degrading the node."""
-        ...
 
     def withdraw_warning(self, message: str) -> None:
         """Remove a warning added by :meth:`warn`, if present."""
-        ...
 
     def report(self) -> JsonObject:
         """Return the boot report so far; see ``docs/reference/boot-report.md``."""
-        ...
 
     def alive(self) -> bool:
         """Return whether the event loop is running and no critical component is down."""
-        ...

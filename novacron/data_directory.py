@@ -17,74 +17,82 @@ class DataDirectory(Record):
 
     @property
     def lock(self) -> Path:
+        """The path of the lock file that admits one node."""
         return self.root / "lock"
 
     @property
     def identity(self) -> Path:
+        """The path of the file with the node's id."""
         return self.root / "identity.json"
 
     @property
     def members(self) -> Path:
-        """The other nodes of the cluster and their addresses."""
+        """The file that lists the cluster's other nodes and their addresses."""
         return self.root / "members.json"
 
     @property
     def cluster_settings(self) -> Path:
-        """What ``novacron cluster init`` or ``cluster join`` has configured."""
+        """The file with what ``novacron cluster init`` or ``cluster join`` has configured."""
         return self.root / "cluster-settings.json"
 
     @property
     def alerts(self) -> Path:
-        """The pending and firing alerts, and what was delivered to their receivers."""
+        """The file of pending and firing alerts, and of what was delivered to receivers."""
         return self.root / "alerts.json"
 
     @property
     def boot(self) -> Path:
-        """Checkpoints, the undo journal, reports, the last known good configuration."""
+        """The directory of boot checkpoints, the undo journal, reports and the last good config."""
         return self.root / "boot"
 
     @property
     def models(self) -> Path:
-        """Versions of models that were trained here."""
+        """The directory of the models that were trained on this node."""
         return self.root / "models"
 
     @property
     def secrets(self) -> Path:
+        """The directory of the node's secrets."""
         return self.root / "secrets"
 
     @property
     def pki(self) -> Path:
+        """The directory of certificates and keys."""
         return self.root / "pki"
 
     @property
     def audit(self) -> Path:
+        """The directory of the audit log."""
         return self.root / "audit"
 
     @property
     def database(self) -> Path:
+        """The directory of the local database."""
         return self.root / "database"
 
     @property
     def state(self) -> Path:
-        """This node's replica of the cluster state."""
+        """The directory of this node's replica of the cluster state."""
         return self.root / "state"
 
     @property
     def voter_list(self) -> Path:
-        """Proof that this node has been a cluster state member; backed up with the certificates."""
+        """The file proving that this node was a cluster state member; backed up with the PKI."""
         return self.pki / "voters.json"
 
     @property
     def log(self) -> Path:
+        """The directory of log files."""
         return self.root / "log"
 
     @property
     def run(self) -> Path:
-        """State of the running process only; a crash may leave it behind."""
+        """The directory of the running process's state; a crash may leave it behind."""
         return self.root / "run"
 
     @property
     def quarantine_area(self) -> Path:
+        """The directory to which corrupt files are moved."""
         return self.root / "quarantine"
 
     def quarantine(self, path: Path) -> Path:

@@ -1,7 +1,4 @@
-"""Small state files: canonical JSON with a checksum, and timestamps as text.
-
-The checksum distinguishes corruption from a wrong key or an old version; it is no signature.
-"""
+"""Small state files: canonical JSON with a checksum (not a signature), and timestamps as text."""
 
 from __future__ import annotations
 

@@ -21,9 +21,7 @@ DANGLING_LINK_REMEDY = "mount the disk that the link points to, or correct the l
 def write_durably(path: Path, data: bytes, *, mode: int = 0o600) -> None:
     """Replace *path* with *data* so that a crash leaves the old content or the new, never a mix.
 
-    Raises:
-      OSError: the disk is full, the directory is missing, permission is denied. The temporary
-        file is removed and the old content is untouched.
+    On OSError the temporary file is removed and the old content is untouched.
     """
     _replace(path, data, mode, sync=True)
     fsync_directory(path.parent)
@@ -68,10 +66,7 @@ def make_directory(path: Path, mode: int = 0o700) -> None:
 
 
 def dangling_link(path: Path) -> str:
-    """Describe a dangling symbolic link at or above *path*, or return an empty string.
-
-    The kernel's "File exists" or "No such file" would mislead.
-    """
+    """Describe a dangling symlink at or above *path* (the kernel's error misleads), or return ""."""
     for place in (path, *path.parents):
         if os.path.islink(place):
             try:
@@ -119,10 +114,7 @@ def check_directory(directory: Path) -> None:
 
 
 def remove_leftovers(directory: Path) -> None:
-    """Remove the temporary files of killed writers from *directory*, ignoring errors.
-
-    No other writer may be active in it.
-    """
+    """Remove killed writers' temporary files, ignoring errors. No writer may be active there."""
     with contextlib.suppress(OSError):
         for name in os.listdir(directory):
             if name.endswith(".tmp") and _is_temporary(name):

@@ -200,8 +200,7 @@ class RateLimitedError(ApiError, LimitError):
 
     def __init__(self, what: str, *, retry_after: float, **fields: str) -> None:
         super().__init__(what, **fields)
-        self.retry_after = retry_after
-        """Seconds until the same call would pass."""
+        self.retry_after = retry_after  # seconds until the same call would pass
 
 
 class MonitoringError(NovaCronError):

@@ -4,12 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-OK: Final = 0
-"""Stopped cleanly."""
-FAILED: Final = 1
-"""The boot failed and was rolled back, or the node could not continue."""
+OK: Final = 0  # stopped cleanly
+FAILED: Final = 1  # the boot failed and was rolled back, or the node could not continue
 USAGE: Final = 2
-DEGRADED: Final = 3
-"""Only where asked for: ``--exit-when-ready``."""
-CONFIG: Final = 78
-"""``EX_CONFIG`` of sysexits.h, which systemd knows as well."""
+DEGRADED: Final = 3  # only with --exit-when-ready
+CONFIG: Final = 78  # EX_CONFIG of sysexits.h, which systemd knows as well

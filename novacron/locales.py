@@ -15,8 +15,7 @@ from io import TextIOWrapper
 
 _ERRORS = "novacron.file_name"
 
-typed_encoding = "utf-8"
-"""The encoding of the caller's locale; the admin service sets it for each caller."""
+typed_encoding = "utf-8"  # of the caller's locale; the admin service sets it for each caller
 
 
 def ensure_utf8_mode() -> None:
@@ -82,6 +81,7 @@ def decode_argument(argument: str) -> str:
 
 
 def _handle_unencodable(error: UnicodeError) -> tuple[bytes, int]:
+    """Codec error handler: write a file name's raw byte, or ``?`` for another character."""
     assert isinstance(error, UnicodeEncodeError)
     character = error.object[error.start]
     is_byte = "\udc80" <= character <= "\udcff"

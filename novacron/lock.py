@@ -81,10 +81,7 @@ class DataDirectoryLock:
 
 
 def check_owner(data: DataDirectory) -> None:
-    """Refuse to boot on another user's data directory, whose node could not read our files.
-
-    Raises DataDirectoryUnusableError.
-    """
+    """Raise DataDirectoryUnusableError if the directory's owner could not read our files."""
     user = os.geteuid()
     if is_service_directory(data.root) and (owner_of(data.root) or user) != user:
         raise DataDirectoryUnusableError(

@@ -51,6 +51,7 @@ class Counter(Family):
         self.values: dict[Labels, float] = {} if labels else {(): 0.0}
 
     def inc(self, *labels: str, by: float = 1.0) -> None:
+        """Increase the counter of these label values."""
         key = self._check(labels)
         self.values[key] = self.values.get(key, 0.0) + by
 
@@ -63,6 +64,7 @@ class Gauge(Family):
         self.values: dict[Labels, float] = {}
 
     def set(self, value: float, *labels: str) -> None:
+        """Set the gauge of these label values."""
         self.values[self._check(labels)] = value
 
     def add(self, by: float, *labels: str) -> None:
@@ -71,6 +73,7 @@ class Gauge(Family):
         self.values[key] = self.values.get(key, 0.0) + by
 
     def remove(self, *labels: str) -> None:
+        """Stop exporting the series of these label values."""
         self.values.pop(self._check(labels), None)
 
 

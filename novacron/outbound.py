@@ -12,8 +12,7 @@ import time
 from novacron import proxies, urls
 from novacron.proxies import Proxy, ProxyError
 
-NOT_YET_VALID, EXPIRED = 9, 10
-"""OpenSSL's verification codes for a certificate's dates."""
+NOT_YET_VALID, EXPIRED = 9, 10  # OpenSSL's verification codes for a certificate's dates
 
 _MAX_PROXY_RESPONSE_BYTES = 16384
 

@@ -12,8 +12,7 @@ from novacron.address import is_loopback, join_address
 from novacron.record import Record
 from novacron.text import unquote
 
-FROM_ENVIRONMENT = "env"
-"""The proxy setting that defers to the environment variables."""
+FROM_ENVIRONMENT = "env"  # the proxy setting that defers to the environment variables
 
 _DEFAULT_PORTS = {"http": 1080, "https": 443}
 FALLBACK_PORT = 80
@@ -31,8 +30,7 @@ class ProxyError(OSError):
     def __init__(self, why: str, remedy: str, *, permanent: bool = False) -> None:
         super().__init__(why)
         self.remedy = remedy
-        self.permanent = permanent
-        """Whether a retry is pointless."""
+        self.permanent = permanent  # whether a retry is pointless
 
 
 class Proxy(Record):
@@ -40,8 +38,7 @@ class Proxy(Record):
 
     url: urls.Url
     port: int
-    variable: str
-    """The environment variable it came from, if any."""
+    variable: str  # the environment variable it came from, if any
 
     @property
     def shown(self) -> str:
@@ -49,6 +46,7 @@ class Proxy(Record):
 
     @property
     def headers(self) -> dict[str, str]:
+        """The Proxy-Authorization header, if the proxy URL has credentials."""
         login = self.url.userinfo
         return {"Proxy-Authorization": urls.basic_authorization(login)} if login else {}
 

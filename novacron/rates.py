@@ -50,17 +50,13 @@ class Buckets:
         self.rate = rate
         self.burst = burst
         self._capacity = capacity
-        self._buckets: OrderedDict[str, Bucket] = OrderedDict()
-        """Least recently used first."""
+        self._buckets: OrderedDict[str, Bucket] = OrderedDict()  # least recently used first
 
     def __len__(self) -> int:
         return len(self._buckets)
 
     def take(self, key: str, now: float, cost: float = 1.0) -> float:
-        """Take *cost* tokens and return 0.0, or else return the seconds until they are available.
-
-        *cost* is capped at ``burst``, so that every call can eventually pass.
-        """
+        """Take *cost* tokens (at most ``burst``) and return 0.0, or the seconds until available."""
         cost = min(cost, float(self.burst))
         bucket = self._buckets.pop(key, None) or Bucket(self.rate, now, self.burst)
         bucket.rate, bucket.burst = self.rate, self.burst

@@ -13,10 +13,7 @@ from typing import Any, ClassVar, NoReturn, Self, dataclass_transform
 
 @dataclass_transform(frozen_default=True)
 class Record(tuple[Any, ...]):
-    """A named tuple whose fields are its annotations, except ``ClassVar``; values are defaults.
-
-    Raises TypeError for a missing or unknown field.
-    """
+    """A named tuple of its non-ClassVar annotations. A missing or unknown field is a TypeError."""
 
     __slots__ = ()
     _fields: ClassVar[tuple[str, ...]] = ()

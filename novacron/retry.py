@@ -51,6 +51,7 @@ class Backoff:
         self._random = random
 
     def note_ready(self, now: float) -> None:
+        """Record when the component became ready; staying so resets the back-off."""
         self.ready_at = now
 
     def next_delay(self, now: float) -> float:

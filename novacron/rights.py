@@ -31,14 +31,14 @@ class CommandUsers(Record):
 
     caller: User
     node: User
-    sudo_user: User | None = None
-    """The person who became *caller* through sudo."""
+    sudo_user: User | None = None  # who became the caller through sudo
 
 
 _parties: CommandUsers | None = None
 
 
 def current_user() -> User:
+    """Return the process's effective uid, gid and groups."""
     return User(os.geteuid(), os.getegid(), tuple(os.getgroups()))
 
 
@@ -93,14 +93,17 @@ def acting_for(parties: CommandUsers) -> Iterator[None]:
 
 
 def as_node() -> AbstractContextManager[None]:
+    """Return a context that runs with the privileges of the node's user."""
     return _as_user(_parties.node if _parties else None)
 
 
 def as_caller() -> AbstractContextManager[None]:
+    """Return a context that runs with the privileges of the user who ran the command."""
     return _as_user(_parties.caller if _parties else None)
 
 
 def as_root() -> AbstractContextManager[None]:
+    """Return a context that runs as root, if this process can switch users."""
     return _as_user(User(0, 0, ()) if _parties else None)
 
 
@@ -143,11 +146,11 @@ def belongs_to_node(path: str | os.PathLike[str]) -> bool:
     return False
 
 
-_MAX_SYMLINKS = 40
-"""As many as Linux follows in one path."""
+_MAX_SYMLINKS = 40  # as many as Linux follows in one path
 
 
 def _passes_through_owner(path: Path, uid: int, links_left: int) -> bool:
+    """Return whether *uid* owns any component of *path*, following symbolic links."""
     for step in (*reversed(path.parents), path):
         if os.lstat(step).st_uid == uid:
             return True

@@ -29,9 +29,8 @@ UNTRACED = nullcontext()
 class Span:
     """A timed operation in a trace. As a context manager, it is current until the block ends.
 
-    Args:
-      parent: The :attr:`context` of another span; anything else begins a trace.
-      kind: ``internal``, ``server`` or ``client``.
+    *parent* is another span's :attr:`context`; anything else begins a trace. *kind* is
+    ``internal``, ``server`` or ``client``.
     """
 
     def __init__(self, name: str, parent: bytes, kind: str = "internal") -> None:
@@ -51,6 +50,7 @@ class Span:
 
     @property
     def context(self) -> bytes:
+        """The trace id, span id and sampling flag, as bytes to pass to another process."""
         return self.trace_id + self.id + bytes([self.sampled])
 
     def set_attributes(self, **attributes: Value) -> None:
@@ -83,6 +83,7 @@ def set_sink(sink: Callable[[Span], None] | None, ratio: float = 1.0) -> None:
 
 
 def current() -> Span | None:
+    """Return the active tracing span, if any."""
     span = _current.get()
     return span if span is not None and span.ended_at is None else None
 
