@@ -6,6 +6,7 @@ from pydantic import BaseModel, ConfigDict
 
 
 def new_id() -> str:
+    """Return a new random UUID."""
     return str(uuid.uuid4())
 
 

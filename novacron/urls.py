@@ -16,18 +16,12 @@ _IPV6 = r"[0-9A-Fa-f.]*(:[0-9A-Fa-f.]*){2,8}(%[\w.-]+)?"
 
 
 class Url(Record):
-    """A parsed URL."""
-
-    scheme: str
-    """In lower case; empty if omitted."""
-    host: str
-    """In lower case, without brackets."""
-    port: int | None
-    """None if omitted."""
+    scheme: str  # in lower case; empty if omitted
+    host: str  # in lower case, without brackets
+    port: int | None  # None if omitted
     path: str = ""
     query: str = ""
-    userinfo: str = ""
-    """``USER:PASSWORD`` as written."""
+    userinfo: str = ""  # USER:PASSWORD as written
 
     def __repr__(self) -> str:
         # The other parts may be secrets.
@@ -40,6 +34,7 @@ class Url(Record):
 
     @property
     def authority(self) -> str:
+        """The URL's ``host:port`` as in a Host header, without a default port."""
         return host_header(self.host, self.port or DEFAULT_PORTS[self.scheme], self.scheme)
 
     @property

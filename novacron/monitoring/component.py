@@ -38,20 +38,11 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("novacron.monitoring")
 
-LAG_INTERVAL_SECONDS = 1.0
-"""Often enough to catch a stall within a scrape interval, yet free for an idle node."""
-
-SCRAPE_TIMEOUT_SECONDS = 10.0
-"""Prometheus's default scrape_timeout."""
-
-MAX_CONNECTIONS = 64
-"""A few Prometheus servers and a person with curl."""
-
-MAX_WAITING_SPANS = 8192
-"""Spans queued while the collector is unavailable; later ones are dropped."""
-
+LAG_INTERVAL_SECONDS = 1.0  # catches a stall within a scrape interval, yet is free for an idle node
+SCRAPE_TIMEOUT_SECONDS = 10.0  # Prometheus's default scrape_timeout
+MAX_CONNECTIONS = 64  # a few Prometheus servers and a person with curl
+MAX_WAITING_SPANS = 8192  # queued while the collector is unavailable; later ones are dropped
 FINAL_FLUSH_SECONDS = 2.0
-
 READY_POLL_SECONDS = 0.1
 
 _spans = observe.Counter(
@@ -169,6 +160,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         return edited
 
     def _adopt_rules(self, found: RuleSet) -> None:
+        """Store the new alert rules, and update the node's warnings about their problems."""
         known = self._rule_set.problems if self._rule_set else []
         for problem in known:
             if problem not in found.problems:
@@ -180,15 +172,18 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         self._rule_set = found
 
     async def health_check(self, depth: HealthDepth) -> Health:
+        """Report whether the metrics listener is up."""
         if self._server is None:
             return Health(HealthState.UNHEALTHY, "the metrics listener is not up")
         return HEALTHY
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the number of scrapes and of open connections."""
         server = self._server
         return {"scrapes": self._scrapes, "connections": server.connections if server else 0}
 
     async def shutdown(self) -> None:
+        """Stop the metrics server and flush the queued trace spans."""
         if self._server is not None:
             self._server.abort()
             self._server = None

@@ -20,16 +20,15 @@ class Rule(Record):
 
 
 class Alert(Record):
-    labels: dict[str, str]
-    """Includes ``alertname``."""
+    labels: dict[str, str]  # includes alertname
     annotations: dict[str, str]
-    state: str
-    """``pending``, ``firing`` or ``resolved``."""
+    state: str  # pending, firing or resolved
     since: float
     resolved_at: float | None = None
 
     @property
     def key(self) -> Labels:
+        """The alert's label set, which identifies it."""
         return frozenset(self.labels.items())
 
     @property
@@ -38,6 +37,7 @@ class Alert(Record):
 
     @property
     def summary(self) -> str:
+        """The alert's summary annotation, or else its name."""
         return self.annotations.get("summary", self.name)
 
     @property
@@ -103,6 +103,7 @@ class Evaluation:
         return {key: alert for key, alert in self.active.items() if alert.state == "firing"}
 
     def _build_alert(self, rule: Rule, labels: dict[str, str], value: float, now: float) -> Alert:
+        """Build the pending or firing alert for a series that matches *rule*."""
         added, annotations = (
             {name: expand(text, labels, value) for name, text in templates.items()}
             for templates in (rule.labels, rule.annotations)

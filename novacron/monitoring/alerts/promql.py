@@ -229,6 +229,7 @@ class Query:
 def _apply_set_operator(
     name: str, left: Vector, right: Vector, key: Callable[[Labels], Labels]
 ) -> Vector:
+    """Apply PromQL's ``and``, ``or`` or ``unless`` to two vectors."""
     if name == "or":
         return left | _apply_set_operator("unless", right, left, key)
     keys, wanted = set(map(key, right)), name == "and"

@@ -31,8 +31,7 @@ from novacron.monitoring.alerts.state_file import ReceiverState
 
 log = logging.getLogger("novacron.alerts")
 
-MAX_UNSENT = 1000
-"""Changes queued for an unavailable receiver; older ones are dropped."""
+MAX_UNSENT = 1000  # changes queued for an unavailable receiver; older ones are dropped
 RESEND_SECONDS = 60.0
 
 _deliveries = observe.Counter(
@@ -62,6 +61,7 @@ class Receiver(ABC):
         self._failure = ""
 
     def view(self) -> JsonObject:
+        """Return the receiver's target, last delivery time and error, for the API."""
         return {
             "kind": self.kind,
             "target": self._target,

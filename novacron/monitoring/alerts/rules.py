@@ -24,8 +24,7 @@ _KEYS = ("alert", "expr", "for", "labels", "annotations")
 
 class RuleSet(Record):
     rules: list[Rule]
-    problems: list[str]
-    """Why a file or a rule was left out."""
+    problems: list[str]  # why a file or a rule was left out
 
     def same_as(self, other: RuleSet) -> bool:
         """Return whether two rule sets are equal, ignoring comments and layout."""
@@ -93,6 +92,7 @@ def _parse_rule(entry: dict[str, Any]) -> Rule:
 
 
 def _parse_templates(entry: dict[str, Any], key: str) -> dict[str, str]:
+    """Validate and return an alert rule's ``labels`` or ``annotations`` templates."""
     found = entry.get(key) or {}
     if not isinstance(found, dict) or not all(re.fullmatch(r"(?a)(?!\d)\w+", one) for one in found):
         raise ValueError(f"`{key}` must map names of letters, digits and _ to strings")

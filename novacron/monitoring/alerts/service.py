@@ -75,6 +75,7 @@ class Alerting:
         self._rules_replaced.set()
 
     async def run(self) -> None:
+        """Evaluate the alert rules at each interval and deliver the alerts, forever."""
         while True:
             self._rules_replaced = trio.Event()
             await self.evaluate()
@@ -133,6 +134,7 @@ class Alerting:
         )
 
     async def view(self) -> JsonObject:
+        """Return the active alerts, the receivers and any problems, for the API."""
         await self._evaluated.wait()
         active = self._evaluation.active.values()
         unsaved = [self._file.failure] if self._file.failure else []
@@ -156,6 +158,7 @@ class Alerting:
         }
 
     def rules(self) -> JsonObject:
+        """Return the loaded alert rules, for the API."""
         return {
             "rules": [
                 {

@@ -15,20 +15,17 @@ from novacron.record import Record
 
 log = logging.getLogger("novacron.alerts")
 
-WRITE_TIMEOUT_SECONDS = 5.0
-"""A hung disk must not delay the alert about it."""
+WRITE_TIMEOUT_SECONDS = 5.0  # a hung disk must not delay the alert about it
 
 
 class ReceiverState(Record):
     unsent: list[Alert]
-    notified_at: float | None
-    """Last notification, in seconds since the epoch; None if one is due now."""
+    notified_at: float | None  # seconds since the epoch; None if a notification is due now
 
 
 class AlertState(Record):
     active: list[Alert]
-    receivers: dict[str, ReceiverState]
-    """By the receiver's id."""
+    receivers: dict[str, ReceiverState]  # by id
 
 
 class StateFile:
@@ -39,8 +36,7 @@ class StateFile:
         self._saved = _comparison_key(AlertState([], {}))
         # A write that was abandoned keeps the token, so it cannot overtake a later one.
         self._limiter = trio.CapacityLimiter(1)
-        self.failure = ""
-        """Why the last write failed, until one succeeds."""
+        self.failure = ""  # why the last write failed, until one succeeds
 
     def load(self) -> AlertState:
         """Read the saved alert state; empty if the file is missing or invalid. Blocks."""
