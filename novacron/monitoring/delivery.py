@@ -20,12 +20,10 @@ from novacron.config.schema import URL
 from novacron.errors import MonitoringError, UnavailableError
 from novacron.security.keys.references import read_secret, register
 
-TIMEOUT_SECONDS = 10.0
-"""Per delivery; the default of OpenTelemetry and Prometheus."""
+TIMEOUT_SECONDS = 10.0  # per delivery; the default of OpenTelemetry and Prometheus
 MAX_RESPONSE_BYTES = 65536
 _CHECK_SERVER = "check that the server is running and reachable"
-_CONNECT_SHARE = 0.8
-"""Connecting times out first, so that its error can name the server or proxy."""
+_CONNECT_SHARE = 0.8  # connecting times out first, so that its error can name the server or proxy
 
 
 class DeliveryError(MonitoringError, UnavailableError):
@@ -90,11 +88,8 @@ def _explain_failure(exc: Exception, host: str, timeout_seconds: float) -> tuple
 class Endpoint:
     """An HTTP endpoint to post to. Messages name only its host, since a path may be a secret.
 
-    Args:
-      url: The URL, or a secret reference to it.
-      key: The configuration key; *authorization* is the reference in KEY_authorization.
-      path: Appended unless the URL ends with it.
-      retries: Whether a delivery with this HTTP status may be retried.
+    *url* may be a secret reference; *key* is its configuration key, and *authorization* the one in
+    KEY_authorization. *path* is appended if missing. *retries* selects retryable HTTP statuses.
     """
 
     def __init__(

@@ -1,7 +1,4 @@
-"""Renders metrics as Prometheus text or OpenMetrics; the only importer of prometheus_client.
-
-Imported by the first scrape's worker thread: the import costs 10 ms, and READY does not need it.
-"""
+"""Renders Prometheus text or OpenMetrics. Imported late: prometheus_client costs 10 ms."""
 
 from __future__ import annotations
 
@@ -28,6 +25,7 @@ class _SeriesCollector(Collector):
         self._series = series
 
     def collect(self) -> Iterator[Metric]:
+        """Yield each metric as a prometheus_client family."""
         for series in self._series:
             yield _to_metric_family(series)
 

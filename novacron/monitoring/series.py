@@ -13,11 +13,8 @@ from novacron import __version__, observe
 from novacron.component import ComponentState, HealthState, NodeState, NodeView
 from novacron.observe import Counter, Gauge, Histogram, Labels
 
+# Further label sets are only counted: peer input in a label could take down Prometheus.
 MAX_SERIES_PER_METRIC = 1000
-"""Further label sets are counted, not exported: a bug that put peer input into a label would
-otherwise take down the Prometheus server."""
-
-
 Series = Counter | Gauge | Histogram
 
 _BUILD_INFO = Gauge(

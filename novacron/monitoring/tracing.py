@@ -23,8 +23,7 @@ log = logging.getLogger("novacron.tracing")
 
 EXPORT_INTERVAL_SECONDS = 1.0
 MAX_BACKOFF_SECONDS = 30.0
-RETRYABLE = (429, 502, 503, 504)
-"""The only HTTP statuses after which OTLP allows a retry."""
+RETRYABLE = (429, 502, 503, 504)  # the only HTTP statuses after which OTLP allows a retry
 MAX_BATCH_SPANS = 512
 MAX_TEXT_CHARS = 512
 
@@ -59,10 +58,10 @@ class Exporter:
         self._waiting = waiting
         self._outcomes = outcomes
         self._lock = trio.Lock()
-        self.failure = ""
-        """Why the last delivery failed."""
+        self.failure = ""  # why the last delivery failed
 
     async def run(self) -> None:
+        """Export the queued spans periodically, backing off after failures."""
         pause = EXPORT_INTERVAL_SECONDS
         while True:
             await self.flush()
@@ -70,6 +69,7 @@ class Exporter:
             await trio.sleep(pause)
 
     async def flush(self) -> None:
+        """Send the queued spans to the collector in batches."""
         async with self._lock:
             # Only the spans queued so far: a busy node would otherwise send them one by one.
             for _ in range(0, len(self._waiting), MAX_BATCH_SPANS):
