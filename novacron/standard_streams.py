@@ -12,10 +12,7 @@ from novacron import exits
 
 
 def open_missing() -> None:
-    """Open ``/dev/null`` for each closed standard stream. Call before opening anything else.
-
-    Otherwise the next file or socket would get its number, and with it stray output.
-    """
+    """Open ``/dev/null`` for each closed standard stream, before a file can take its number."""
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
             stream = open(os.devnull, mode, encoding="utf-8")  # noqa: SIM115 - as long as the process

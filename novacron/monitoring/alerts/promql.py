@@ -15,8 +15,7 @@ import promql_parser as syntax
 Labels = frozenset[tuple[str, str]]
 Sample = tuple[str, Labels, float]
 Vector = dict[Labels, float]
-Points = Sequence[tuple[float, float]]
-"""Times and values, oldest first."""
+Points = Sequence[tuple[float, float]]  # times and values, oldest first
 
 MAX_RANGE_SECONDS = 86400.0
 
@@ -58,8 +57,7 @@ class History:
                 points.append((now, value))
 
 
-Evaluate = Callable[[History], Any]
-"""Returns a :data:`Vector` or a float."""
+Evaluate = Callable[[History], Any]  # returns a Vector or a float
 
 
 def _increase(points: Points, start: float, end: float) -> float | None:
@@ -132,8 +130,7 @@ class Query:
 
     def __init__(self, text: str) -> None:
         self.text = text
-        self.ranges: dict[str, float] = {}
-        """The range in seconds of each metric that the query reads."""
+        self.ranges: dict[str, float] = {}  # in seconds, for each metric that the query reads
         self.evaluate: Callable[[History], Vector] = self._compile(syntax.parse(text))
         if not self.ranges:
             raise ValueError("the expression names no metric")

@@ -17,8 +17,7 @@ from novacron.monitoring.alerts.promql import Query
 from novacron.monitoring.alerts.templates import expand
 from novacron.record import Record
 
-SHIPPED = Path(__file__).with_name("shipped.yaml")
-"""A link to configs/alerts.yaml, and in the wheel its copy."""
+SHIPPED = Path(__file__).with_name("shipped.yaml")  # configs/alerts.yaml: a link, or a copy
 _KEYS = ("alert", "expr", "for", "labels", "annotations")
 
 

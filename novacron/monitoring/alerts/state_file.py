@@ -79,6 +79,7 @@ class StateFile:
         self.failure = failure
 
     def _write(self, state: AlertState) -> None:
+        """Durably write the alert state as checksummed JSON. Blocks."""
         receivers = {
             id: one._asdict() | {"unsent": [alert._asdict() for alert in one.unsent]}
             for id, one in state.receivers.items()
