@@ -93,6 +93,7 @@ class Histogram(Family):
         """Per label set: observations per bucket (the last is +Inf, not cumulative), and the sum."""
 
     def observe(self, value: float, *labels: str) -> None:
+        """Count *value* in the histogram of these label values."""
         key = self._check(labels)
         counts, total = self.values.get(key) or ([0] * (len(self.buckets) + 1), 0.0)
         counts[bisect_left(self.buckets, value)] += 1
