@@ -43,8 +43,7 @@ _CLASSES_WITH_DATA = ("22", "P0", "XX", "HV", "39", "38")
 
 
 class RetryableError(DatabaseTransientError):
-    """A statement failed without effect and can be retried: a transaction conflict, a schema
-    change, or a connection lost before the commit was sent."""
+    """A statement failed without effect: a conflict, a schema change or a connection lost early."""
 
 
 def sqlstate(result: pq.abc.PGresult) -> str:
@@ -110,6 +109,7 @@ def unavailable_error(where: str, why: str) -> DatabaseUnreachableError:
 
 
 def read_only_error(where: str, why: str) -> DatabaseReadOnlyError:
+    """Return the error for a PostgreSQL server that does not accept writes."""
     return DatabaseReadOnlyError(
         f"PostgreSQL at {where} is read-only",
         why=why,
@@ -128,6 +128,7 @@ def too_many_connections(where: str, why: str) -> DatabaseConnectionsError:
 
 
 def pooler_error(where: str, why: str) -> DatabaseUnavailableError:
+    """Return the error for an address that is a connection pooler instead of the server itself."""
     return DatabaseUnavailableError(
         f"{where} is a connection pooler, not a PostgreSQL server",
         why=why,
@@ -148,10 +149,7 @@ def statement_timeout_error(seconds: float) -> DatabaseLimitError:
 def map_result(
     result: pq.abc.PGresult, where: str, *, reading: bool, within: float
 ) -> DatabaseError:
-    """Convert a failed statement's *result* to a DatabaseError.
-
-    *reading* says whether the statement was read-only; *within* is its timeout in seconds.
-    """
+    """Convert a failed statement's *result* to a DatabaseError; *reading*: it was read-only."""
     code = sqlstate(result)
     why = _error_reason(result, code)
     kind = code[:2]

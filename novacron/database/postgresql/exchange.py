@@ -48,8 +48,6 @@ _WRITING = b"SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL SERIALIZ
 
 
 class Step:
-    """One statement of an exchange."""
-
     __slots__ = ("bound", "first", "optional", "rows")
 
     def __init__(
@@ -71,13 +69,11 @@ class Response:
 
     def __init__(self) -> None:
         self.rows: list[Row] = []
-        """The rows of all steps, in order."""
         self.overflow = False
         self.changed = 0
         self.refused: dict[int, pq.abc.PGresult] = {}
         """The failures of optional steps, by the index of their empty row."""
         self.error: pq.abc.PGresult | None = None
-        """The first failure."""
         self.stale = False
         """Whether the failure was caused by an outdated prepared statement."""
         self.unreplicated = False
@@ -85,8 +81,6 @@ class Response:
 
 
 class PendingResult:
-    """A result that has not been read from the pipeline yet."""
-
     __slots__ = ("first", "kept", "key", "name", "optional", "rows", "setting", "started")
 
     def __init__(

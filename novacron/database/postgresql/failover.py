@@ -78,8 +78,10 @@ class FailoverMonitor:
         self.rival = rival
 
     async def _is_second_primary(self, found: Timeline, present: Endpoint) -> bool:
-        """Return whether *found* is a second primary rather than an alias of the one in use. The
-        server in use is queried again, since it may have restarted."""
+        """Return whether *found* is a second primary rather than an alias of the one in use.
+
+        The server in use is queried again, since it may have restarted.
+        """
         try:
             connection = await dial_one(self._target, present)
         except NovaCronError:

@@ -48,6 +48,7 @@ class SchemaChange:
             time.sleep(LOCK_POLL_SECONDS)
 
     def upgrade(self, revision: str = "head") -> None:
+        """Run the schema migrations up to *revision*, without committing."""
         with self.session.guarded():
             self._migrator.upgrade(revision)
 

@@ -47,8 +47,6 @@ _pack_float = struct.Struct("!d").pack
 
 
 class BoundStatement:
-    """A statement with its values, ready to be sent."""
-
     __slots__ = ("formats", "oids", "sql", "values")
 
     def __init__(
@@ -122,17 +120,15 @@ def _encode(name: str, value: object) -> tuple[int, bytes | None]:
 
 
 class _NumericLoader(Loader):
-    """Loads a whole ``numeric``, such as a sum of integers, as an int, as in SQLite."""
-
     def load(self, data: bytes | bytearray | memoryview) -> int | float:
+        """Parse a ``numeric`` value; a whole one, such as a sum, becomes an int as in SQLite."""
         text = bytes(data)
         return int(text) if text.lstrip(b"-").isdigit() else float(text)
 
 
 class _BooleanLoader(Loader):
-    """Loads ``boolean`` as 0 or 1, as the Store interface requires."""
-
     def load(self, data: bytes | bytearray | memoryview) -> int:
+        """Parse a ``boolean`` value as 0 or 1, as the Store interface requires."""
         return int(bytes(data) == b"t")
 
 
@@ -147,4 +143,4 @@ class _Context:
 
 
 CONTEXT: AdaptContext = _Context()
-"""For a :class:`psycopg.ensure_utf8_mode.Transformer`."""
+"""For a :class:`psycopg.adapt.Transformer`."""

@@ -43,20 +43,17 @@ IDLE_TIMEOUT_SECONDS = 300.0
 
 
 class Outage:
-    """The start time and cause of a server outage."""
-
     def __init__(self, error: NovaCronError) -> None:
         self.error = error
         self.since = time.time()
 
     def describe(self) -> str:
+        """Return a message that says since when and why PostgreSQL is unavailable."""
         stamp = time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(self.since))
         return f"PostgreSQL has been unavailable since {stamp}: {self.error}"
 
 
 class Pool:
-    """A pool of connections to *target*."""
-
     def __init__(self, target: Target) -> None:
         self.target = target
         self._free = trio.Semaphore(target.settings.pool_max, max_value=target.settings.pool_max)
@@ -74,7 +71,6 @@ class Pool:
         self.dial_after = 0.0
         """Trio time before which a refused connection is not retried."""
         self.waiting = 0
-        """The number of calls waiting for a connection."""
         AWAY.set(0.0)
 
     @property
@@ -114,8 +110,6 @@ class Pool:
         self._prefer_server(connection)
         self._add_idle(connection)
 
-    # --- One connection --------------------------------------------------------------------------
-
     async def acquire(self, mode: Mode | None, deadline: float) -> Connection:
         """Take a live connection from the pool; return it with :meth:`release`.
 
@@ -140,6 +134,7 @@ class Pool:
         return connection
 
     def release(self, connection: Connection) -> None:
+        """Return *connection* to the pool, or close it if it is no longer usable."""
         self.used.discard(connection)
         if connection.usable and not self._closed and self.outage is None:
             self._add_idle(connection)
@@ -170,8 +165,7 @@ class Pool:
         return None
 
     async def _open_or_wait(self, mode: Mode | None, deadline: float) -> Connection:
-        """Open a connection, or wait for an idle one if the server refuses new connections. That
-        happens if it is full or the password was changed there first."""
+        """Open a connection, or wait for an idle one if the server is full or refuses the login."""
         while True:
             now = trio.current_time()
             if self.refusal is None or not self.connections or now >= self.dial_after:
@@ -243,8 +237,6 @@ class Pool:
         self.check()
         raise busy_error(f"no connection became free within {seconds:.3g} s", key)
 
-    # --- The server ------------------------------------------------------------------------------
-
     def note_read_only(self, connection: Connection) -> None:
         """Close *connection* and the idle connections to its server, which has become read-only."""
         if self.preferred == connection.endpoint:
@@ -256,7 +248,9 @@ class Pool:
 
     def _prefer_server(self, connection: Connection) -> None:
         """Prefer the server of *connection*, and close connections to primaries that it supersedes.
-        Writes to those must not be acknowledged, even if they respond."""
+
+        Writes to those must not be acknowledged, even if they respond.
+        """
         self.preferred = connection.endpoint
         if connection.timeline is None:
             return

@@ -19,8 +19,7 @@ from novacron.database.store import (
 )
 
 Query = Callable[[str], Row]
-"""Returns a statement's single row: from the server, or at boot from :data:`BOOT_QUERIES`' results.
-"""
+"""Returns a statement's single row: from the server, or at boot from the batched results."""
 
 _TABLES = (
     # Exclude views and extension tables, which a template database may contain.
@@ -60,9 +59,7 @@ def refuse_foreign(query: Query, place: str) -> None:
 def read_revision(query: Query, place: str) -> str | None:
     """Return the schema revision, or None for an empty database. *place* names it in errors.
 
-    Raises:
-      DatabaseSchemaError: newer than this code, or another program's.
-      DatabaseCorruptError: the revision is unreadable.
+    Raises DatabaseSchemaError if it is too new or foreign, DatabaseCorruptError if unreadable.
     """
     has_revision, *ours = query(_PRESENT)
     if not has_revision:
@@ -104,8 +101,7 @@ def read_authority(query: Query, place: str) -> str | None:
 def is_ready(query: Query, cluster_hashes: tuple[str, ...], where: str) -> bool:
     """Return whether the database is usable as is, without being migrated or claimed.
 
-    Raises:
-      DatabaseError: it is read-only, damaged, newer than this code, or not this cluster's.
+    Raises DatabaseError if it is read-only, corrupt, too new, or another cluster's.
     """
     place = f"the database at {where}"
     if query(_READ_ONLY)[0]:

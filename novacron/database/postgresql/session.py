@@ -101,8 +101,10 @@ class Session:
 
     @contextmanager
     def guarded(self) -> Iterator[Watchdog]:
-        """Guard direct use of :attr:`raw`: detect a dead server and convert driver errors. Call
-        :meth:`Watchdog.note_activity` whenever the server responds."""
+        """Guard direct use of :attr:`raw`: detect a dead server and convert driver errors.
+
+        Call :meth:`note_activity` on the yielded watchdog whenever the server responds.
+        """
         try:
             with self._watch as watch:
                 yield watch
@@ -132,10 +134,7 @@ class Session:
 
 
 class Watchdog:
-    """A thread that aborts a connection whose server has stopped responding.
-
-    It only shuts the socket down, so the caller's thread remains the connection's sole user.
-    """
+    """A thread that aborts a connection to a dead server by only shutting down its socket."""
 
     def __init__(
         self, raw: psycopg.Connection[Any], probe: Callable[[], None], silence_seconds: float
@@ -156,6 +155,7 @@ class Watchdog:
         self._last = time.monotonic()
 
     def close(self) -> None:
+        """Stop the watchdog thread and wait for it."""
         with self._changed:
             self._closed = True
             self._changed.notify()
@@ -281,8 +281,10 @@ def _connect(target: Target, endpoint: Endpoint) -> psycopg.Connection[Any]:
 
 
 def _command_settings(target: Target) -> dict[str, str]:
-    """Return the session settings in which a command differs from a node. The watchdog replaces
-    timeouts, and a standby does not support serializable transactions."""
+    """Return the session settings in which a command differs from a node.
+
+    The watchdog replaces timeouts, and a standby does not support serializable transactions.
+    """
     return {
         "statement_timeout": "0",
         "idle_in_transaction_session_timeout": "0",

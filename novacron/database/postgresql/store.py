@@ -61,10 +61,7 @@ MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.005, 0.25
 
 
 class PostgresqlStore:
-    """A :class:`~novacron.database.store.Store` on a PostgreSQL database.
-
-    :meth:`supervise` must run in a task as long as the store is used.
-    """
+    """A store on a PostgreSQL database; :meth:`supervise` must run while it is used."""
 
     engine = "postgresql"
 
@@ -106,6 +103,7 @@ class PostgresqlStore:
     async def execute(
         self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
     ) -> int:
+        """Run one write statement in its own transaction; return the affected row count."""
         answer = await self._run(self._writing, Step(bind(sql, parameters)), within)
         return answer.changed
 
@@ -128,6 +126,7 @@ class PostgresqlStore:
         return []
 
     def statistics(self) -> StoreStatistics:
+        """Return the counts of reads, writes, errors, waiting calls and connections."""
         return self._tally.statistics(self.engine, self.pool.waiting, self.pool.connections)
 
     async def close(self) -> None:
@@ -170,7 +169,7 @@ class PostgresqlStore:
     async def _exchange(
         self, connection: Connection, step: Step, mode: Mode, deadline: float, within: float
     ) -> Response:
-        """Run *step* once and convert its failures. *within* is the timeout for error messages."""
+        """Run *step* once and convert its failures; the timeout is only for error messages."""
         where = connection.where
         try:
             answer = await connection.exchange([step], deadline, mode)
