@@ -40,8 +40,6 @@ _EXTRA_LIBPQ_VARIABLES = (
 
 
 class Endpoint(Record):
-    """The address of one configured server."""
-
     host: str
     """Name, address, or the absolute directory of a Unix socket."""
     port: int
@@ -57,6 +55,7 @@ class Endpoint(Record):
 
     @property
     def address(self) -> str:
+        """The server's ``host:port``, or the path of its Unix socket."""
         if self.is_socket:
             return f"{self.host}/.s.PGSQL.{self.port}"
         return join_address(self.host, self.port)
@@ -145,12 +144,8 @@ class Target:
     def parameters(self, endpoint: Endpoint, address: str | None) -> dict[str, str]:
         """Return libpq's parameters for one attempt, including secrets. Blocks to read them.
 
-        Args:
-          address: the resolved :attr:`Endpoint.host`; libpq's own lookup would block.
-
-        Raises:
-          SecretReferenceError: a secret cannot be read.
-          DatabaseUnavailableError: a certificate file is missing.
+        *address* is the resolved host; libpq's own lookup would block. Raises SecretReferenceError
+        for an unreadable secret, DatabaseUnavailableError for a missing certificate file.
         """
         settings = self.settings
         found = {

@@ -45,10 +45,8 @@ def create_backup(
 ) -> Path:
     """Write a consistent, durable backup of *database*, open as *raw*; return its path.
 
-    The name is ``<database>-<UTC time>-v<revision>.db``, so that names sort by age.
-
-    Raises:
-      DatabaseError: no space, or the source cannot be read. No partial copy is left.
+    The name is ``<database>-<UTC time>-v<revision>.db``, so that names sort by age. After a
+    DatabaseError, no partial copy is left.
     """
     directory = backup_directory(database)
     stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())

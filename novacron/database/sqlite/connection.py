@@ -61,10 +61,7 @@ def open_scratch(path: Path) -> sqlite3.Connection:
 
 
 def open_reader(path: Path) -> sqlite3.Connection:
-    """Open a read-only connection that leaves the file and its WAL unchanged.
-
-    That holds even if the WAL needs recovery. Raises sqlite3.Error.
-    """
+    """Open a read-only connection that changes neither the file nor a WAL that needs recovery."""
     with closed_on_error(_open(path, "ro")) as raw:
         raw.execute("PRAGMA cell_size_check=ON").close()
     return raw
@@ -118,7 +115,7 @@ class Call:
 
     Args:
       work: Runs in the thread; retried while another process holds the lock.
-      within: The timeout in seconds, including the wait for a thread.
+      timeout_seconds: Includes the wait for a thread.
       groupable: Whether the call may share a transaction with other writes.
     """
 
@@ -137,11 +134,7 @@ class Call:
 
 
 class Connection:
-    """A lazily opened SQLite connection, used by one thread at a time.
-
-    Args:
-      busy_timeout: seconds to wait for a lock another process holds.
-    """
+    """A lazily opened SQLite connection for one thread at a time; *busy_timeout* is in seconds."""
 
     def __init__(self, path: Path, *, read_only: bool, busy_timeout: float) -> None:
         self._opener = open_reader if read_only else open_writer

@@ -39,6 +39,7 @@ class SqliteEngine(Engine[SqliteStore]):
         self._losses: list[str] = []
 
     async def open(self, nursery: trio.Nursery) -> SqliteStore:
+        """Open the database file, checking, repairing and migrating it as needed."""
         plan = OpenOptions(
             path=self._path,
             data=self._dependencies.data,
@@ -73,6 +74,7 @@ class SqliteEngine(Engine[SqliteStore]):
         return store
 
     async def close(self) -> None:
+        """Close the store, and mark the file for a full check if corruption was seen."""
         store, self._store = self._store, None
         if store is not None:
             self._suspect = self._suspect or store.damaged
@@ -130,6 +132,7 @@ class SqliteEngine(Engine[SqliteStore]):
         return Health(HealthState.HEALTHY, "reads and writes succeed", details)
 
     def describe(self, store: SqliteStore) -> Mapping[str, Any]:
+        """Return the database file's path, for the statistics."""
         return {"path": str(store.path)}
 
     async def _migrate(self, plan: OpenOptions, opening: OpenResult) -> OpenResult:

@@ -74,8 +74,7 @@ def map_error(error: Exception, path: Path, *, read_only: bool = False) -> Datab
             why="SQLite ran out of memory (SQLITE_NOMEM)",
             remedy="send or request less data at once, or give the node more memory",
         )
-    # Raised by the driver before SQLite ran: a parameter is missing, or has an unsupported type or
-    # size.
+    # Raised by the driver itself: a parameter is missing, or has a bad type or size.
     return bad_statement_error(str(error))
 
 
@@ -161,6 +160,7 @@ def _map_code(error: sqlite3.Error, path: Path, read_only: bool) -> DatabaseErro
 
 
 def corrupt_error(path: Path, why: str) -> DatabaseCorruptError:
+    """Return the error for a corrupt SQLite file."""
     return DatabaseCorruptError(
         f"the database {path} is corrupt",
         why=why,

@@ -49,6 +49,7 @@ def wal_size_bytes(path: Path) -> int:
 
 
 def total_size_bytes(path: Path) -> int:
+    """Return the size of the database file plus its write-ahead log."""
     return path.stat().st_size + wal_size_bytes(path)
 
 

@@ -42,11 +42,7 @@ class HostFile:
         self._call_lock = trio.Lock()
 
     async def open(self) -> list[str]:
-        """Create or open the file, and return warnings for the operator.
-
-        Raises:
-          DatabaseError: The file is unusable, or a newer release wrote it.
-        """
+        """Create or open the file and return warnings; DatabaseError if unusable or too new."""
         return await trio.to_thread.run_sync(self._open)
 
     async def close(self) -> None:
@@ -58,6 +54,7 @@ class HostFile:
                     await trio.to_thread.run_sync(raw.close)
 
     async def _call(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        """Run *work* on the SQLite connection in a worker thread, one call at a time."""
         async with self._call_lock:
             raw = self._raw
             if raw is None:
@@ -88,8 +85,6 @@ class HostFile:
             self._refresh_backup(raw)
 
         await self._call(erase)
-
-    # --- In a worker thread ----------------------------------------------------------------------
 
     def _after_recovery(self, raw: sqlite3.Connection) -> None:
         """Hook called after a corrupt file was replaced with its backup or an empty file."""

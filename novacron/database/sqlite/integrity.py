@@ -105,9 +105,7 @@ def check_pages(
 ) -> None:
     """Run SQLite's integrity check on every page and, if *full*, on every index.
 
-    Raises:
-      DatabaseCorruptError: With the first findings.
-      sqlite3.Error: The corruption aborted the check itself.
+    Raises DatabaseCorruptError with the first findings, or sqlite3.Error if the check aborts.
     """
     if progress is not None:
         last = time.monotonic()
@@ -138,10 +136,7 @@ def quarantine_database(path: Path, data: DataDirectory) -> Path:
     """Move the database, its WAL and index to the quarantine; return their new directory.
 
     After a crash, :func:`finish_quarantine` completes the move. The database moves first, so a WAL
-    that is still in place is known to be orphaned.
-
-    Raises:
-      OSError: A move failed; nothing was overwritten.
+    that is still in place is known to be orphaned. An OSError overwrites nothing.
     """
     box = _staging_directory(path)
     box.mkdir(mode=0o700, exist_ok=True)

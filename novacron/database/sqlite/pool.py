@@ -57,12 +57,9 @@ class ConnectionPool:
         return not self._idle
 
     async def run(self, call: Call) -> None:
-        """Run *call* and wait for its result or error.
+        """Run *call* and wait for its result or error; DatabaseLimitError at the thread limit.
 
         On cancellation a queued call is removed, and a running one is interrupted and awaited.
-
-        Raises:
-          DatabaseLimitError: The process has reached its thread limit.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         self._token = trio.lowlevel.current_trio_token()
