@@ -1,10 +1,8 @@
 """Configuration: schema, sources and validation.
 
 A key is declared once, in ``schema`` or one of its sections. ``loading`` reads ``files``, variables
-and
-``options`` into ``layers``, and checks them (``validation``, ``rules``). A component gets a section
-by
-naming its class in the constructor.
+and ``options`` into ``layers``, and checks them (``validation``, ``rules``). A component gets a
+section by naming its class in the constructor.
 """
 
 from novacron.config.loaded import LoadedConfiguration

@@ -24,8 +24,7 @@ KEYS: Final = frozenset(
         "network.seeds",
     }
 )
-"""Only these: the node's user can write the file, so root's commands must not take paths from it.
-"""
+"""Only these: the node's user can write the file, so root must not take paths from it."""
 
 
 def exists(path: Path) -> bool:

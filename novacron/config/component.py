@@ -101,8 +101,7 @@ def diff_configurations(old: LoadedConfiguration, new: LoadedConfiguration) -> l
 def apply_changes(
     old: LoadedConfiguration, new: LoadedConfiguration, keys: Iterable[str]
 ) -> LoadedConfiguration:
-    """Return the configuration after a reload from *old* to *new* that applied only *keys*. Every
-    other changed key keeps its old value and source."""
+    """Return the configuration after a reload from *old* to *new* that applied only *keys*."""
     kept = {change.key for change in diff_configurations(old, new)}.difference(keys)
     if not kept:
         return new

@@ -181,6 +181,7 @@ def too_many_rows_error(limit: int) -> DatabaseLimitError:
 
 
 def stray_transaction_error() -> DatabaseMisuseError:
+    """Return the error for a statement that left a transaction open."""
     return DatabaseMisuseError("a statement left a transaction open", why="BEGIN was sent")
 
 
@@ -194,14 +195,10 @@ class StoreStatistics(Record):
     waiting: int
     """Calls currently waiting for a connection."""
     connections: int
-    """Currently open connections."""
 
 
 class Reader(Protocol):
-    """A store's read interface. *within* is a timeout in seconds (default ``query_timeout``).
-
-    It includes the wait for a connection.
-    """
+    """A store's read interface. Timeouts default to ``query_timeout`` and include queueing."""
 
     async def fetch_all(
         self,
@@ -212,13 +209,11 @@ class Reader(Protocol):
         within: float | None = None,
     ) -> list[Row]:
         """Return all rows of a query; raise :class:`DatabaseLimitError` if more than *limit*."""
-        ...
 
     async def fetch_one(
         self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
     ) -> Row | None:
         """Return the first row of a query, or None."""
-        ...
 
 
 class Store(Reader, Protocol):
@@ -226,24 +221,21 @@ class Store(Reader, Protocol):
 
     @property
     def engine(self) -> str:
-        """``sqlite`` or ``postgresql``."""
-        ...
+        """The engine's name: ``sqlite`` or ``postgresql``."""
 
     async def execute(
         self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
     ) -> int:
         """Run one write statement in its own durable transaction; return the affected row count."""
-        ...
 
     async def check(self, *, within: float | None = None) -> list[str]:
         """Run the engine's integrity check, and return the problems found."""
-        ...
 
-    def statistics(self) -> StoreStatistics: ...
+    def statistics(self) -> StoreStatistics:
+        """Return the counts of reads, writes, errors, waiting calls and connections."""
 
     async def close(self) -> None:
         """Close all connections, interrupting statements after a grace period (idempotent)."""
-        ...
 
 
 class _Closable(Protocol):

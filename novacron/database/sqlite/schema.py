@@ -83,9 +83,7 @@ def apply_snapshot(raw: sqlite3.Connection, node_id: NodeId, created: float) -> 
     Return False, changing nothing, if migrations are needed instead: the database is not empty, or
     the snapshot is not at the latest revision.
 
-    Raises:
-      sqlite3.Error: Nothing was changed.
-      OSError: The snapshot is unreadable.
+    Raises sqlite3.Error, changing nothing, or OSError if the snapshot is unreadable.
     """
     script = schema.SQLITE_SNAPSHOT.read_text(encoding="utf-8")
     with transaction(raw):

@@ -84,14 +84,13 @@ class OpenResult(Record):
     file_id: tuple[int, int] | None = None
 
     def close(self) -> None:
+        """Close the reader and writer connections."""
         self.reader.close()
         if self.writer is not None:
             self.writer.close()
 
 
 class OpenOptions(Record):
-    """The parameters of :func:`open_database`."""
-
     path: Path
     data: DataDirectory
     node_id: NodeId
@@ -104,11 +103,7 @@ class OpenOptions(Record):
 
 
 def open_database(plan: OpenOptions) -> OpenResult:
-    """Open the database, creating or repairing it if needed. Blocks.
-
-    Raises:
-      DatabaseError: The file is foreign or unusable; it is left untouched.
-    """
+    """Open, create or repair the database. Blocks. A DatabaseError leaves the file untouched."""
     with file_errors(plan.path), mapped_errors(plan.path):
         return _open(plan)
 

@@ -94,6 +94,8 @@ class SqliteStore:
     async def execute(
         self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
     ) -> int:
+        """Run one write statement durably; return the affected row count."""
+
         def work(raw: sqlite3.Connection) -> int:
             # After RETURNING an open cursor would keep the implicit transaction open.
             with closing(raw.execute(sql, parameters or {})) as cursor:
@@ -102,10 +104,12 @@ class SqliteStore:
         return await self._run(self._writing, work, within, groupable=is_row_write(sql))
 
     async def check(self, *, within: float | None = None) -> list[str]:
+        """Run SQLite's quick integrity check, and return the problems found."""
         rows = await self.fetch_all("PRAGMA quick_check(20)", within=within)
         return [row[0] for row in rows if row[0] != "ok"]
 
     def statistics(self) -> StoreStatistics:
+        """Return the counts of reads, writes, errors, waiting calls and connections."""
         connections = sum(each.is_open for each in (self._writer, *self._readers))
         return self._tally.statistics(self.engine, self._waiting, connections)
 
