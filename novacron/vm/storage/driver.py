@@ -88,10 +88,7 @@ class PoolDriver(ABC):
 
     @abstractmethod
     async def create_overlay(self, name: str, backing: str, size_bytes: int = 0) -> None:
-        """Create the overlay *name* on *backing*, which must not be written from then on.
-
-        Raises VmConflictError: the backing chain would exceed the driver's limit.
-        """
+        """Create overlay *name*; *backing* is then read-only. VmConflictError: chain too long."""
 
     @abstractmethod
     async def copy_from(
@@ -139,7 +136,8 @@ class PoolDriver(ABC):
         """Return whether any overlays of the VM are waiting to be merged."""
 
     @abstractmethod
-    async def exists(self, name: str) -> bool: ...
+    async def exists(self, name: str) -> bool:
+        """Return whether the volume exists."""
 
     @abstractmethod
     async def info(self, name: str) -> VolumeInfo:

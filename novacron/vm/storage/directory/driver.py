@@ -66,6 +66,7 @@ class DirectoryDriver(PoolDriver):
             yield path
 
     async def create(self, name: str, size_bytes: int, first_bytes: bytes = b"") -> int:
+        """Create a zero-filled qcow2 disk volume; return its rounded-up size."""
         what = "create an empty disk"
         size_bytes = round_disk_size(size_bytes, what)
         async with self._creating(name, EMPTY_VOLUME_BYTES, "an empty disk") as path:
@@ -221,6 +222,7 @@ class DirectoryDriver(PoolDriver):
         return bool(marked or merging.plan_merges(tree, needed))
 
     async def exists(self, name: str) -> bool:
+        """Return whether the volume's file exists."""
         return await trio.Path(self.pool.path_of(name)).exists()
 
     async def info(self, name: str) -> VolumeInfo:

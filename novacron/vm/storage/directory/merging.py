@@ -26,8 +26,7 @@ from novacron.vm.storage.driver import VolumeOwner
 from novacron.vm.storage.pools import Pool, Pools, sync
 from novacron.vm.storage.qemu_img import Progress
 
-MARKER_SUFFIX = ".merged"
-"""Marks a committed overlay, so that it is deleted even after a crash, once no record names it."""
+MARKER_SUFFIX = ".merged"  # so that a committed, unrecorded overlay is deleted even after a crash
 CHEAP_STREAM_BYTES = 256 * MIB
 """A live commit renames a snapshot's volume, which is not worth it to save copying this much."""
 ACTION = "merge overlays"

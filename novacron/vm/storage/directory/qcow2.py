@@ -24,8 +24,7 @@ _COMPRESSED, _ZERO = 1 << 62, 1
 _MAX_NAME_BYTES = 1023
 _MAX_L1_BYTES = 32 * MIB
 _LOCK = struct.Struct("hhqqi4x")
-_QEMU_LOCK_BYTES = (100, 200)
-"""Start and length of the range in which each QEMU process locks the files that it has open."""
+_QEMU_LOCK_BYTES = (100, 200)  # start and length of the range that QEMU locks in its open files
 
 
 class Header(Record):
