@@ -48,7 +48,6 @@ if TYPE_CHECKING:
 ORCHESTRATION_RETRY_SECONDS = 1.0
 
 MAX_HTTP2_STREAMS = 100
-"""Per connection."""
 
 PROBE_TIMEOUT_SECONDS = 0.5
 """For the deep health check's connection to this node; half of the check's time limit."""
@@ -164,12 +163,14 @@ class Api(ReloadableComponent, ObservableComponent):
         )
 
     async def reload(self, settings: ApiSettings) -> None:
+        """Apply changed rate limits, shutdown delay and reverse proxy settings."""
         self._settings = settings
         self._buckets.set_limits(settings.rate_limit, settings.rate_burst)
         if self._front is not None:
             self._front.reverse_proxy = build_reverse_proxy(settings)
 
     async def health_check(self, depth: HealthDepth) -> Health:
+        """Check that the API is listening; a deep check also connects to its port."""
         if self._front is None:
             return Health(HealthState.UNHEALTHY, "the API listener is not running")
         return (
@@ -179,6 +180,7 @@ class Api(ReloadableComponent, ObservableComponent):
         )
 
     def statistics(self) -> Mapping[str, Any]:
+        """Return the listen address, TLS status, and counts of connections and callers."""
         return {
             "address": self._address,
             "tls": self._encrypted,
@@ -187,6 +189,7 @@ class Api(ReloadableComponent, ObservableComponent):
         }
 
     async def drain(self) -> None:
+        """Fail the readiness probe, wait the shutdown delay, then let open requests finish."""
         if self._front is not None:
             self._front.draining = True
             await trio.sleep(self._settings.shutdown_delay)
@@ -194,6 +197,7 @@ class Api(ReloadableComponent, ObservableComponent):
             await self._server.drain()
 
     async def shutdown(self) -> None:
+        """Stop the HTTP server and abort its remaining connections."""
         if self._server is not None:
             self._server.abort()
         self._server = self._front = None

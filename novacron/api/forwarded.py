@@ -35,9 +35,7 @@ log = logging.getLogger("novacron.api")
 
 MAX_FORWARDED_ROLE: Final = Role.OPERATOR
 """No forwarded operation needs more, and a stolen node certificate must not grant admin rights.
-
-The one exception is ``gathered`` reads, such as the audit log.
-"""
+The one exception is ``gathered`` reads, such as the audit log."""
 AUDIT_TIMEOUT_SECONDS: Final = 2.0
 """For recording the outcome of a change."""
 MAX_PENDING_STREAMS: Final = 64
@@ -109,8 +107,6 @@ class ForwardedCalls:
         except Exception as exc:
             problem = _encode_error(unwrap_group(exc))
         await remote.finish(problem)
-
-    # --- Role check and audit log ---- -----------------------------------------------------------
 
     async def _run_audited(
         self,
@@ -185,10 +181,7 @@ def _audit_target(row: Operation | StreamOperation, request: BaseModel) -> str:
 def _parse_request(
     rows: dict[str, Any], node: str, body: ForwardedRequest
 ) -> tuple[Any, Caller, Any]:
-    """Parse a forwarded request into its operation, caller and request record.
-
-    Raises StreamInvalidError if the request is unknown or invalid.
-    """
+    """Parse a forwarded request into operation, caller and record, or raise StreamInvalidError."""
     from pydantic import ValidationError
 
     try:
@@ -215,7 +208,7 @@ def _parse_request(
 
 
 async def _respond(answer: Callable[[], Awaitable[JsonObject]]) -> ForwardedResponse:
-    """Run *answer* and wrap its result or its error in a response."""
+    """Run *handler* and wrap its result or its error in a response."""
     try:
         return ForwardedResponse(answer=await answer())
     except Exception as exc:

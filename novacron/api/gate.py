@@ -83,8 +83,7 @@ _incidents = observe.Counter(
 
 
 class Gate:
-    """The API as an ASGI application. *request_timeout* is the seconds allowed per call, including
-    its body and response."""
+    """The API as an ASGI application. *request_timeout* (seconds) includes body and response."""
 
     def __init__(
         self,
@@ -105,6 +104,8 @@ class Gate:
 
     @cached_property
     def streams(self) -> Streams:
+        """The handlers of WebSocket streams, uploads and downloads; imported lazily for a fast
+        boot."""
         # Imported lazily to keep boot fast.
         from novacron.api.websocket.streams import Streams
 
@@ -223,8 +224,6 @@ class Gate:
                 _denied.inc("resource")
                 await self._record_denial(call, action, ForbiddenError.code, "")
 
-    # --- Authentication --------------------------------------------------------------------------
-
     async def _authenticate(self, call: Call) -> Principal:
         header = find_header(call.scope["headers"], b"authorization")
         if header is None and find_header(call.scope["headers"], b"cookie"):
@@ -255,8 +254,7 @@ class Gate:
         certificate: bytes | None = call.scope["state"].get("client_certificate")
         if certificate is not None:
             if is_proxied(call.scope):
-                # The certificate is the proxy's: accepting it would give all its clients node
-                # rights.
+                # The certificate is the proxy's: all its clients would get node rights.
                 raise UnauthenticatedError(
                     "authentication failed",
                     why="client certificates are not accepted through a reverse proxy",
@@ -311,8 +309,6 @@ class Gate:
                 retry_after=wait,
             )
 
-    # --- Routes ----------------------------------------------------------------------------------
-
     def _route_stream(self, call: Call, path: str) -> tuple[str, str, AsgiApp] | None:
         """Route a WebSocket, upload or download request; return None for any other request."""
         opens = call.method == "GET" and wants_websocket(call.scope["headers"])
@@ -341,8 +337,6 @@ class Gate:
         call.operation, call.dry_run = operation, operation.dry_run == "always"
         answer = partial(self.router.handle_request, operation, in_path)
         return PREFIX + operation.path, operation.action, answer
-
-    # --- Audit log -------------------------------------------------------------------------------
 
     async def _run_audited(self, call: Call, action: str, app: AsgiApp, receive: Receive) -> None:
         # Audit first, so no change goes unrecorded; with audit_on_failure: stop, a failure here
@@ -407,8 +401,6 @@ class Gate:
         token = self._security.tokens.find(call.principal.name) if call.principal else None
         return {"token_name": token.name} if token else {}
 
-    # --- Size of the body ------------------------------------------------------------------------
-
     async def _read_body(self, call: Call, receive: Receive) -> bytes:
         """Read the whole request body, failing as soon as it exceeds the size limit."""
         limit = self.max_request_bytes
@@ -449,8 +441,6 @@ class Gate:
             why=f"the body is limited to {self.max_request_bytes} bytes",
             key="api.max_request_bytes",
         )
-
-    # --- Failures --------------------------------------------------------------------------------
 
     def _timeout_error(self, call: Call) -> NovaCronError:
         why = f"the time limit is {self.request_timeout:g} s"

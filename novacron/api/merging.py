@@ -1,8 +1,7 @@
 """Merges the numbered rows of several nodes by time, with one cursor for all positions. Pure.
 
 Clocks differ between nodes and may step, so time only interleaves the nodes. Positions are each
-node's
-own numbers: therefore no row is lost or repeated, and any node can continue from a cursor.
+node's own numbers: no row is lost or repeated, and any node can continue from a cursor.
 """
 
 from __future__ import annotations

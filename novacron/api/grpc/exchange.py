@@ -93,8 +93,6 @@ class Exchange:
             self._deadline = trio.current_time() + int(timeout[1]) * _SECONDS_PER_UNIT[timeout[2]]
             self.cancel_scope.deadline = self._deadline
 
-    # --- Receiving ------------------------------------------------------------------------------
-
     async def receive(self, limit: int, key: str = "") -> dict[str, Any] | None:
         """Return the fields of the next message, or None at the end of the request stream.
 
@@ -162,8 +160,6 @@ class Exchange:
         if not unpacker.eof:
             raise _invalid_message_error("truncated compressed data")
         return data
-
-    # --- Sending -- ------------------------------------------------------------------------------
 
     async def send_headers(self) -> None:
         if not self._headers_sent:

@@ -1,8 +1,7 @@
 """Converts between Protocol Buffers messages and plain Python values.
 
 The messages are those of ``descriptors.binpb``, which ``make docs`` compiles from
-``novacron.proto``:
-a node neither builds the schemas of all records nor needs a compiler.
+``novacron.proto``: a node neither builds the schemas of all records nor needs a compiler.
 """
 
 from __future__ import annotations

@@ -68,8 +68,8 @@ class Grpc:
 class _Rpc:
     """One gRPC call.
 
-    The gate calls ``route`` after authentication, ``read`` after authorisation, and the handler
-    after auditing a change.
+    The gate calls ``resolve_route`` after authentication, ``read`` after authorisation, and the
+    handler after auditing a change.
     """
 
     _call: Call
@@ -176,10 +176,7 @@ class _Rpc:
         await work(_GrpcStream(self._exchange, first, state["deadline"], idle_timeout))
 
     async def _watch(self, operation: Operation, request: Any, state: dict[str, Any]) -> None:
-        """Send the current state, then every update.
-
-        Nothing is queued per client: a slow client lags behind in the shared feed.
-        """
+        """Send the current state, then every update. Nothing is queued: a slow client lags behind."""
         state["deadline"].deadline = math.inf
         first = True
         while True:
@@ -201,9 +198,8 @@ class _Rpc:
 class _GrpcStream:
     """Adapts the messages of a gRPC call to the WebSocket interface.
 
-    Args:
-      first: The message that opened the stream.
-      idle_timeout: Seconds for each further message of an upload to arrive.
+    *first* opened the stream; each further upload message must arrive within *idle_timeout*
+    seconds.
     """
 
     def __init__(
@@ -220,10 +216,12 @@ class _GrpcStream:
         self._ended = False
 
     async def accept(self) -> None:
+        """Open the stream: lift the request timeout and send the response headers."""
         self._deadline.deadline = math.inf
         await self._exchange.send_headers()
 
     async def receive(self) -> bytes | str | None:
+        """Return the client's next data chunk, or the end marker after the last one."""
         if self._ended:
             await trio.sleep_forever()  # The client still listens, until it cancels.
         while not (data := self._message.pop("data", None)):
@@ -245,7 +243,9 @@ class _GrpcStream:
         return bytes(data)
 
     async def send(self, data: bytes) -> None:
+        """Send *data* to the client as one gRPC message."""
         await self._exchange.send({"data": data})
 
     async def send_json(self, content: Mapping[str, Any]) -> None:
+        """Send *content* to the client as the fields of one gRPC message."""
         await self._exchange.send(content)
