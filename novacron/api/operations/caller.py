@@ -35,8 +35,7 @@ class Caller:
     def authorize(self, action: str, resources: Collection[str], doing: str) -> None:
         """Raise ForbiddenError unless the caller may perform *action* on all *resources*.
 
-        The role was already checked before the request was read. *doing* names the call in the
-        error, which cites the deciding rule. A denial is audited.
+        The role was checked earlier. *doing* names the call in the error. A denial is audited.
         """
         from novacron.security.access.policy import decide
 

@@ -63,8 +63,7 @@ class Cluster(Group):
 
     @operation("cluster.forecast", "GET /cluster/forecast", action="vm.read", answer="LossForecast")
     async def forecast(self, caller: Caller, request: Nothing) -> JsonObject:
-        """Predict which fail-over VMs would restart if a node were lost now, for each node that is
-        up.
+        """Predict, for each node that is up, which fail-over VMs would restart if it were lost now.
 
         Considers the quorum and the other nodes' capacity, pools, images, bridges and placement
         rules.

@@ -61,10 +61,7 @@ class ClusterReader:
 
     @classmethod
     async def open(cls, services: Services, caller: Caller, only: str | None) -> ClusterReader:
-        """Return a reader of all nodes, or of the one whose name or id is *only*.
-
-        Raises VmError if the node is not found.
-        """
+        """Return a reader of all nodes, or of the node *only* (name or id; VmError if unknown)."""
         own = Node(services.identity.node_id, services.identity.node_name)
         known = services.network.nodes()[1:] if services.network is not None else []
         others = [Node(row["node_id"], row["name"] or row["node_id"][:8]) for row in known]

@@ -26,8 +26,7 @@ class Models(Group):
 
     @operation("ml.read", "GET /models/{model}", answer="MlModel")
     async def read(self, caller: Caller, request: requests.OfModelVersion) -> JsonObject:
-        """Get one ML model: its accuracy on this node, and the model cards of all versions or of
-        one."""
+        """Get one ML model: its accuracy on this node, and the model cards of one or all versions."""
         return await (await self._find_model(request)).view(request.version)
 
     @operation("ml.train", "POST /models/{model}/train")

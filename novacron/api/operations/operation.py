@@ -38,8 +38,8 @@ RESPONSE_MODULE = "novacron.api.operations.responses"
 
 
 class Operation(Record):
-    """One API operation. Its records are referenced by name and loaded lazily: Pydantic takes 0.4
-    ms to build each, and there are a hundred."""
+    """One API operation, whose request and response records are referenced by name.
+    They load lazily: Pydantic takes 0.4 ms to build each, and there are a hundred."""
 
     name: str
     """Stable: OpenAPI's operationId."""
@@ -96,9 +96,11 @@ class Operation(Record):
         return self.method in ("POST", "PUT", "PATCH")
 
     def request_record(self) -> type[BaseModel]:
+        """Return the Pydantic class of this operation's request."""
         return request_record(self.request)
 
     def answer_record(self) -> type[BaseModel]:
+        """Return the Pydantic class of this operation's response."""
         found: type[BaseModel] = getattr(import_module(RESPONSE_MODULE), self.answer)
         return found
 
@@ -187,6 +189,7 @@ class Group:
         return found
 
     def _task_response(self, task: Task) -> JsonObject:
+        """Return the API response that describes the newly submitted *task*."""
         return {"task": self._orchestration.tasks.view(task.id)}
 
 
@@ -212,8 +215,8 @@ def audit_action(action: str, *, dry_run: bool) -> str:
 
 
 def match_path(template: str, path: str) -> dict[str, str] | None:
-    """Match *path* against a route *template* and return its parameters, or None. Avoids regular
-    expressions: compiling one per route would add 5 ms to boot."""
+    """Match *path* against a route *template* and return its parameters, or None.
+    Avoids regular expressions: compiling one per route would add 5 ms to boot."""
     own, given = template.split("/"), path.split("/")
     if len(own) != len(given):
         return None
@@ -240,10 +243,7 @@ def split_node_prefix(prefix: str, path: str) -> tuple[str, str]:
 
 
 def add_node_prefix(prefix: str, path: str, node: str) -> str:
-    """Rewrite *path* as ``/nodes/NODE/…`` for the *node* in a ``Novacron-Node`` header.
-
-    Raises InvalidRequestError if *node* is invalid or the path names a different node.
-    """
+    """Rewrite *path* as ``/nodes/NODE/…``; raise InvalidRequestError on a bad or conflicting node."""
     if not path.startswith(prefix + "/"):
         return path
     in_path, rest = split_node_prefix(prefix, path)

@@ -1,7 +1,6 @@
 """Request records of the operations on the node itself.
 
-A path parameter has the same name as its field. Annotations are objects, not strings, which
-Pydantic would have to compile.
+Path parameters are named like their fields. Annotations are objects: Pydantic must compile strings.
 """
 
 from typing import Annotated, Literal
