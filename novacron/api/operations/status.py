@@ -207,7 +207,6 @@ def _facts_to_json(facts: Any) -> JsonObject:
 
 _SERVING = (ComponentState.READY, ComponentState.DEGRADED)
 
-# Worst first: a node is as healthy as its worst component.
 _HEALTH_ORDER = (
     HealthState.UNHEALTHY,
     HealthState.DEGRADED,
@@ -263,7 +262,6 @@ def overall_health(states: list[HealthState]) -> HealthState:
 
 
 def report_summary(report: JsonObject) -> JsonObject:
-    """Summarise a boot report for the list of stored reports."""
     return {key: report.get(key) for key in ("boot_id", "started", "state", "seconds")} | {
         "degraded": [entry["name"] for entry in report.get("degraded", ())],
         "failure": (report.get("failure") or {}).get("component"),

@@ -1,6 +1,5 @@
-"""Synthesises a task's events when this node's feed cannot supply them.
+"""Synthesises the events of a task on another node, or for a position that predates a restart.
 
-That is the case if the task runs on another node or the client's position predates a restart.
 Events are numbered by the task's ``version``, so a client can resume on any node. Each has the
 task's current state; a slow client skips intermediate states.
 """
@@ -37,7 +36,6 @@ class TaskEvents:
         self._id = id
         self._owner = owner
         self.ended = False
-        """Whether the task had ended at the last read."""
 
     @classmethod
     async def find(
@@ -45,8 +43,7 @@ class TaskEvents:
     ) -> TaskEvents | None:
         """Return the event source for the requested task, or None to use this node's feed.
 
-        Always None if the caller addressed a specific node. Raises VmUnresponsiveError if a node
-        that may have the task is unreachable.
+        None if the caller named a node. Raises VmUnresponsiveError if a possible owner is down.
         """
         id, after = (request.name or "").lower(), request.after
         if request.kind != "task" or caller.here or not _TASK_ID.fullmatch(id):
