@@ -1,7 +1,6 @@
 """Operations on transfers between nodes.
 
-The gate checks the caller's role. The handlers check tenant and directory restrictions, since only
-they know a request's paths and a transfer's tenant.
+The gate checks the role. Handlers check tenant and directory restrictions, which need the request.
 """
 
 from __future__ import annotations
@@ -150,6 +149,7 @@ class Transfers(Group):
     async def _control(
         self, caller: Caller, request: requests.OfTransfer, action: str, limit_bps: int = 0
     ) -> JsonObject:
+        """Authorise and apply *action* (pause, resume, cancel or limit) to a transfer."""
         transfer = self._find_transfer(caller, request, f"transfer.{action}")
         await transfer.control(action, limit_bps)
         return transfer.view()

@@ -42,10 +42,8 @@ class Trust(Group):
             grant, notes = await (await trust.admission()).join(name, request.csr.encode())
         else:
             issuer = await trio.to_thread.run_sync(security.issuer)
-            grant, notes = (
-                await trio.to_thread.run_sync(issuer.join, name, request.csr.encode()),
-                [],
-            )
+            grant = await trio.to_thread.run_sync(issuer.join, name, request.csr.encode())
+            notes = []
         caller.target = f"node:{grant.node_id}"
         return {
             **grant._asdict(),
@@ -99,6 +97,7 @@ class Trust(Group):
         return {"revoked": await admission.revoke(request.target.strip(), request.reason)}
 
     async def _admission(self) -> Admission:
+        """Return the service that admits nodes and revokes certificates, or raise NotHereError."""
         trust = self._services.trust
         if trust is None or not trust.available:
             raise NotHereError(

@@ -14,7 +14,6 @@ from novacron.security import Principal
 
 PREFIX = "/api/v1"
 SESSION_PATH = PREFIX + "/session"
-"""Where browsers log in and out."""
 
 
 LINGER_SECONDS = 1.0
@@ -57,6 +56,7 @@ class Call:
         self.dry_run = False
 
     async def send(self, message: Message) -> None:
+        """Send an ASGI response message, adding security and request id headers."""
         if message["type"] == "http.response.start":
             self.status = message["status"]
             headers = list(message.get("headers", ()))

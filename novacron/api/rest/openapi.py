@@ -1,5 +1,4 @@
-"""Builds the OpenAPI document on demand, for the reference and for
-:mod:`~novacron.api.rest.served_openapi`."""
+"""Builds the OpenAPI document on demand, for the reference and for ``served_openapi``."""
 
 from __future__ import annotations
 
@@ -134,6 +133,7 @@ def _describe_operation(operation: Operation, schemas: dict[str, Any]) -> dict[s
 
 
 def json_content(name: str) -> dict[str, Any]:
+    """Return the OpenAPI ``content`` object for a JSON body with the schema *name*."""
     return {"application/json": {"schema": {"$ref": REFERENCE.format(model=name)}}}
 
 

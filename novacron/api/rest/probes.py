@@ -1,7 +1,4 @@
-"""The liveness, readiness and startup probes, and the API's outermost ASGI application.
-
-Probes are cheap and unauthenticated, so they reveal only what a load balancer needs.
-"""
+"""The outermost ASGI application, and the probes, which need no login and so reveal little."""
 
 from __future__ import annotations
 

@@ -58,10 +58,7 @@ class Router:
             self._by_first_part.setdefault(operation.path.split("/")[1], []).append(operation)
 
     def find(self, method: str, path: str) -> tuple[Operation, dict[str, str]]:
-        """Return the operation for *method* and *path*, and its path parameters.
-
-        Raises MethodError if only the method is wrong, otherwise RouteNotFoundError.
-        """
+        """Return the operation and its path parameters, or raise MethodError or RouteNotFoundError."""
         allowed: set[str] = set()
         first = path.removeprefix(PREFIX + "/").partition("/")[0]
         for operation in self._by_first_part.get(first, ()):

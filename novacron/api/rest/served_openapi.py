@@ -1,7 +1,6 @@
 """The OpenAPI document that a node serves, for client generators.
 
-It adds what the request records do not describe: uploads and downloads, probes and logins, headers,
-the proxy's path prefix, and the input forms that the router accepts before validation.
+It adds uploads, downloads, probes, logins, headers, the proxy's prefix and lenient input forms.
 """
 
 from __future__ import annotations
@@ -138,6 +137,7 @@ def _add_probes_and_session(paths: Object, schemas: Object) -> None:
 
 
 def _describe_simple_call(name: str, description: str, answer: str, *, needs_token: bool) -> Object:
+    """Return the OpenAPI description of a call without parameters, such as a probe."""
     return {
         "operationId": name,
         "summary": name.replace(".", " "),

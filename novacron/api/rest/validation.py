@@ -18,10 +18,7 @@ if TYPE_CHECKING:
 def parse_request(
     operation: Operation, path: Mapping[str, str], query: Iterable[tuple[str, str]], body: bytes
 ) -> BaseModel:
-    """Validate a REST call and return the request record for *operation*.
-
-    Raises InvalidRequestError, which locates each error without quoting the input.
-    """
+    """Validate a REST call into its request record; InvalidRequestError never quotes the input."""
     record = operation.request_record()
     if operation.forgiving:
         query = (

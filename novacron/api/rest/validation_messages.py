@@ -26,7 +26,6 @@ _PATTERN_MESSAGES = {
 }
 
 _CHOICES = re.compile(r"\^\(([a-z]+(?:\|[a-z]+)+)\)\$")
-"""Matches a pattern that is a plain list of alternatives."""
 
 _KINDS = {
     "int": "an integer",
