@@ -1,8 +1,7 @@
 """Browser sessions: a cookie that stands in for an API token.
 
-Browsers send cookies to every port of a host, including ports forwarded to guests. So the cookie is
-a random value, bound to one address and valid for some hours. The gate revalidates the underlying
-token on every call.
+Browsers send cookies to every port of a host, also those forwarded to guests. So the cookie is
+random, bound to one address and short-lived. The gate revalidates its token on every call.
 """
 
 from __future__ import annotations

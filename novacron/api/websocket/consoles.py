@@ -63,8 +63,6 @@ class _SharedConnection:
 
 
 class Console(trio.abc.Stream):
-    """One client's view of a console."""
-
     def __init__(self, line: _SharedConnection, leave: Callable[[], None]) -> None:
         self._line = line
         self._leave = leave
@@ -79,6 +77,7 @@ class Console(trio.abc.Stream):
             self._size -= len(self._buffer.popleft())
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
+        """Return all output buffered for this client, waiting for some; ignores *max_bytes*."""
         while not self._buffer and not self._line.ended:
             await self._line.read_or_wait()
         found = b"".join(self._buffer)

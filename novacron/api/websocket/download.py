@@ -17,10 +17,7 @@ _HEADERS = ((b"content-type", b"application/octet-stream"), (b"content-dispositi
 
 
 class Download:
-    """An HTTP download with the WebSocket interface. On failure the body is left unterminated.
-
-    Raises UpgradeRequiredError for HTTP/1.0, where a truncated body looks complete.
-    """
+    """An HTTP download with the WebSocket interface. On failure the body is left unterminated."""
 
     def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope.get("http_version") == "1.0":
@@ -38,10 +35,7 @@ class Download:
     async def run(
         self, work: Callable[[Download], Awaitable[None]], guard: Callable[[], Awaitable[None]]
     ) -> bool:
-        """Run *work* unless *guard* raises first; return False if shutdown interrupted it.
-
-        Raises Disconnected if the client disconnects.
-        """
+        """Run *work* until *guard* raises; return False on shutdown, or raise Disconnected."""
         try:
             with self._stopping.cancel_scope() as stop:
                 async with trio.open_nursery() as nursery:
@@ -59,16 +53,20 @@ class Download:
         return self._complete
 
     async def accept(self) -> None:
+        """Start the download: lift the request timeout and send the response headers."""
         self._deadline.deadline = math.inf
         await self._send({"type": "http.response.start", "status": 200, "headers": _HEADERS})
 
     async def receive(self) -> None:
+        """Block forever, since a downloading client sends no messages."""
         await trio.sleep_forever()
 
     async def send(self, data: bytes) -> None:
+        """Send *data* as the next chunk of the response body."""
         await self._send({"type": "http.response.body", "body": data, "more_body": True})
 
     async def send_json(self, content: Mapping[str, Any]) -> None:
+        """Mark the download complete if *content* is the end marker. Sends nothing."""
         self._complete = content.get("end") is True
 
     async def _cancel_on_disconnect(self, scope: trio.CancelScope) -> None:

@@ -1,7 +1,6 @@
 """Broadcasts events to many clients. A client has no queue, only a position in the feed.
 
-Waking a task costs several times as much as a write, so one task writes to all up-to-date clients,
-and a client's own task runs only while it is behind.
+Waking a task costs several writes, so one task serves all clients except those that are behind.
 """
 
 from __future__ import annotations
@@ -44,8 +43,6 @@ class _Client:
 
 
 class Feed:
-    """The subscribers to a node's event stream."""
-
     def __init__(self, max_connections: int) -> None:
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         self._max_clients = int(MAX_CONNECTION_FRACTION * min(max_connections, files))

@@ -15,7 +15,6 @@ from novacron.errors import NovaCronError
 from novacron.http.websocket import MAX_MESSAGE_BYTES, StreamLostError, WebSocket
 
 _HEAD: Final = struct.Struct(">BI")
-"""The frame type and payload length."""
 ACCEPT: Final = 0
 BYTES: Final = 1
 TEXT: Final = 2
@@ -26,8 +25,6 @@ CLOSE_TIMEOUT_SECONDS: Final = 5.0
 
 
 class Frames:
-    """Length-prefixed frames on a byte stream."""
-
     def __init__(self, stream: trio.abc.HalfCloseableStream) -> None:
         self.stream = stream
         self._buffer = bytearray()
@@ -70,16 +67,19 @@ class RemoteStream:
         self.accepted = False
 
     async def accept(self) -> None:
+        """Tell the forwarding node to accept the client's stream."""
         self.accepted = True
         await self._frames.send(ACCEPT)
 
     async def receive(self) -> bytes | str | None:
+        """Return the client's next relayed message, or None once the client has closed."""
         kind, content = await self._frames.receive()
         if kind == END:
             return None
         return content.decode() if kind == TEXT else content
 
     async def send(self, message: bytes | str) -> None:
+        """Send a binary or text message to the client through the forwarding node."""
         if isinstance(message, str):
             await self._frames.send(TEXT, message.encode())
         else:
@@ -90,6 +90,7 @@ class RemoteStream:
         return False
 
     async def send_json(self, content: Mapping[str, Any]) -> None:
+        """Send *content* to the client as a JSON text message through the forwarding node."""
         await self.send(json.dumps(content))
 
     async def finish(self, problem: JsonObject | None) -> None:
@@ -108,10 +109,7 @@ class RemoteStream:
 
 
 async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream) -> None:
-    """Relay messages between the client *stream* and the *remote* node until either ends.
-
-    Raises the NovaCronError that the stream would raise locally.
-    """
+    """Relay messages between a client and the *remote* node until either ends; raise its errors."""
     from novacron.orchestration.hosts.forwarder import PeerUnansweredError, error_from_problem
 
     frames = Frames(remote)

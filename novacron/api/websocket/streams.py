@@ -76,6 +76,7 @@ class StreamOperation(Record):
     """Whether a plain ``GET`` returns the data as its body."""
 
     def request_record(self) -> type[BaseModel]:
+        """Return the Pydantic class of this stream's request."""
         return request_record(self.request)
 
 

@@ -19,9 +19,11 @@ class Upload:
         self._complete = False
 
     async def accept(self) -> None:
+        """Lift the request timeout, so that the upload may take any time."""
         self._scope["state"]["deadline"].deadline = math.inf
 
     async def receive(self) -> bytes | str | None:
+        """Return the next chunk of the body, then the end marker; None if the client disconnects."""
         while not self._complete:
             message = await self._receive()
             if message["type"] == "http.disconnect":
@@ -32,4 +34,5 @@ class Upload:
         return END
 
     async def send_json(self, content: Mapping[str, Any]) -> None:
+        """Respond to the upload with status 202 and *content* as JSON."""
         await respond_json(self._send, 202, content)
