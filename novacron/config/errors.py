@@ -10,8 +10,6 @@ from novacron.record import Record
 
 
 class Problem(Record):
-    """One error in a configuration."""
-
     key: str
     """The dotted key; empty if the error concerns the whole file."""
     source: Source

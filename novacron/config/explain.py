@@ -85,8 +85,7 @@ def explain(name: str, value: Any, source: Source) -> Explanation:
 
 
 def differing_values(value_of: Callable[[str], Any], running: Mapping[str, Any]) -> dict[str, Any]:
-    """Return, by key and redacted, the values of *running* that differ from ``value_of(key)``.
-    *running* is a node's ``LoadedConfiguration.as_dict()``."""
+    """Return, redacted, the values of a node's *running* dict that differ from ``value_of(key)``."""
     found = {}
     for key in keys.all_keys().values():
         try:

@@ -36,13 +36,10 @@ RETIRED: dict[str, str] = {"cache.redis.coherency": ""}
 ignored, so that an upgrade does not stop a node from starting."""
 
 OTHER_VARIABLES = frozenset({"NOVACRON_ARGS", "NOVACRON_CONFIG", "NOVACRON_CONTEXT"})
-"""Valid variables that set no key. systemd passes NOVACRON_ARGS from the unit's environment file.
-"""
+"""Valid variables that set no key. systemd passes NOVACRON_ARGS from its environment file."""
 
 
 class Shape(Record):
-    """The type of a key's value."""
-
     base: str
     """``bool``, ``int``, ``float``, ``str``, ``choice``, ``list`` or ``map``."""
     optional: bool = False
@@ -52,13 +49,10 @@ class Shape(Record):
     words: str = ""
     """A human-readable description of the type."""
     kind: str = ""
-    """A number's unit (``seconds``, ``days``, ``bytes``, ``rate``), or ``path`` or ``reference``.
-    """
+    """A unit (``seconds``, ``days``, ``bytes``, ``rate``), or ``path`` or ``reference``."""
 
 
 class Key:
-    """One configuration key."""
-
     def __init__(self, path: Path, field: FieldInfo) -> None:
         extra = field.json_schema_extra if isinstance(field.json_schema_extra, dict) else {}
         shape = shape_of(field.annotation, tuple(field.metadata))
@@ -187,8 +181,7 @@ _FALSE = frozenset({"false", "no", "off", "0"})
 
 
 def coerce_value(value: Any, shape: Shape) -> Any:
-    """Convert a human-friendly value such as ``INFO``, ``60s``, ``64MiB`` or ``$HOME/node``.
-    Anything else is returned unchanged, for validation to check."""
+    """Convert a human-friendly value such as ``60s`` or ``64MiB``; leave others to validation."""
     if shape.item is not None and isinstance(value, list | tuple):
         return tuple(coerce_value(item, shape.item) for item in value)
     if shape.item is not None and isinstance(value, dict):
@@ -249,10 +242,7 @@ def _expand_path(value: str, kind: str) -> str:
 
 
 def from_text(value: str, shape: Shape) -> Any:
-    """Parse *value* from a variable or flag as the type *shape*.
-
-    An unparsable value is returned unchanged, so validation rejects it as it would in a file.
-    """
+    """Parse a variable's or flag's *value* as *shape*; leave an unparsable one to validation."""
     value = text.unquote(value)
     if shape.optional and value in ("", "null"):
         return None

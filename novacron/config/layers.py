@@ -49,13 +49,15 @@ class Layers:
         return hashlib.sha256(data).hexdigest()
 
     def add_copy(self, values: Mapping[str, Any], name: str) -> None:
-        """Add a node's stored configuration *values* as a layer; they may be from another release."""
+        """Add a node's stored configuration, possibly of another release, as a layer."""
         self.stack.append({})
         self._add_tree(_to_tree(values), (), Source("restored", name))
 
     def add_environment(self, environ: Mapping[str, str], *, warn: bool = True) -> None:
-        """Add the ``NOVACRON_…`` variables as a layer. Unknown ones only cause a warning, since
-        others use the prefix too, such as Kubernetes for a service of this name."""
+        """Add the ``NOVACRON_…`` variables as a layer; unknown ones only cause a warning.
+
+        Others use the prefix too, such as Kubernetes for a service of this name.
+        """
         self.stack.append({})
         names = {name for name in environ if name.startswith(keys.PREFIX)} - keys.OTHER_VARIABLES
         # Short names first, so that long names can be checked against them.
@@ -139,7 +141,7 @@ class Layers:
                 self.problems.append(Problem(".".join(path), place, "is a section", accepted))
 
     def _set_entry(self, key: keys.Key, path: Path, value: Any, source: Source) -> None:
-        """Set *value* in the top layer; maps are set entry by entry so that layers merge by name."""
+        """Set *value* in the top layer; maps entry by entry, so that layers merge by name."""
         value = keys.coerce_value(value, keys.shape_at(key, path))
         if path == key.path and key.shape.base == "map" and isinstance(value, dict | None):
             for name, item in (value or {}).items():

@@ -79,8 +79,7 @@ def load_from(
 ) -> LoadedConfiguration:
     """Load the configuration selected by the options of :func:`add_configuration_options`.
 
-    Without ``--config``, reads ``NOVACRON_CONFIG``, the user's file or the system's. Raises like
-    :func:`novacron.config.load`.
+    Without ``--config``, reads ``NOVACRON_CONFIG``, the user's file or the system's.
     """
     environ = os.environ if environ is None else environ
     files = named_files(args, environ) or default_files(os.F_OK)
@@ -88,10 +87,7 @@ def load_from(
 
 
 def load_for_command(args: argparse.Namespace) -> LoadedConfiguration:
-    """Load a CLI command's configuration, preferring the running node's unless files are named.
-
-    Otherwise it behaves, and raises, like :func:`load_from`.
-    """
+    """Load a CLI command's configuration, preferring the running node's unless files are named."""
     if not named_files(args, os.environ):
         root = find_data_directory(args, os.environ)
         copy = running_configuration(DataDirectory(root))
@@ -105,8 +101,7 @@ def load_for_command(args: argparse.Namespace) -> LoadedConfiguration:
 
 
 def running_configuration(data: DataDirectory) -> Mapping[str, Any] | None:
-    """Return the running node's configuration from its boot state in *data*. Returns None if no
-    node is running or it belongs to another user."""
+    """Return the running node's configuration; None if none runs or it is another user's."""
     try:
         # It names secret files and programs, so root must not trust another user's copy.
         if os.stat(data.boot).st_uid not in (0, os.geteuid()):
@@ -139,8 +134,7 @@ def user_directory() -> str:
 
 
 def default_files(access: int) -> tuple[str, ...]:
-    """Return the default configuration file, if any: the user's, else the system's. Files that fail
-    :func:`os.access` with *access* are skipped."""
+    """Return the user's configuration file, else the system's, if it passes the *access* check."""
     own = os.path.join(user_directory(), "novacron", "novacron.yaml")
     for path in (own, installation.CONFIGURATION_FILE):
         with rights.as_reader(path):

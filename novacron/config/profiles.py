@@ -1,7 +1,4 @@
-"""The defaults that each network mode changes.
-
-Deliberately small: only keys whose best value depends on the distance between nodes.
-"""
+"""The defaults that each network mode changes: only keys that depend on the nodes' distance."""
 
 from __future__ import annotations
 
