@@ -1,7 +1,4 @@
-"""The base class of configuration sections, and the types and markers of their keys.
-
-Annotations are objects rather than strings, for import time; see :mod:`novacron.config.schema`.
-"""
+"""The base class and key types of configuration sections; see :mod:`novacron.config.schema`."""
 
 from typing import Annotated, Literal
 
@@ -27,8 +24,7 @@ REFERENCE: JsonDict = {
     "reference": True,
     "accepted": "a reference: file:PATH, env:NAME or credential:NAME (systemd)",
 }
-"""Marks a key that refers to a secret. Errors never quote its value, in case an operator pasted the
-secret itself."""
+"""Marks a secret reference. Errors never quote its value, which may be the secret itself."""
 
 
 class Section(BaseModel):

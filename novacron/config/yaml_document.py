@@ -82,8 +82,6 @@ def _add_hint(message: str) -> str:
 
 
 class _TreeParser:
-    """Builds the tree from events. Depth and size are checked as it grows."""
-
     def __init__(self, parser: Any) -> None:
         self.parser = parser
         self.builder = TreeBuilder()

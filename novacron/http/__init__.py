@@ -1,7 +1,4 @@
-"""HTTP listeners for the API and the metrics: serving ASGI within limits, stopping.
-
-Importing this costs nothing third-party; serving imports h11.
-"""
+"""HTTP listeners for the API and the metrics. Only serving imports a library, h11."""
 
 from novacron.http.asgi import Limits
 from novacron.http.server import HttpServer, preload_imports

@@ -39,13 +39,14 @@ class Limits(Record):
 
 
 class StopSignal:
-    """Ends long requests when the server stops. Each request finds it as ``scope["state"]["stopping"]``."""
+    """Ends long requests when the server stops; found in ``scope["state"]["stopping"]``."""
 
     def __init__(self) -> None:
         self.begun = False
         self._scopes: weakref.WeakSet[trio.CancelScope] = weakref.WeakSet()
 
     def begin(self) -> None:
+        """Signal that the server is stopping, which cancels the long requests."""
         self.begun = True
         for scope in self._scopes:
             scope.cancel()
@@ -60,7 +61,7 @@ class StopSignal:
 
 
 class Server(Protocol):
-    """What a connection needs of its server."""
+    """The parts of the HTTP server that a connection uses."""
 
     limits: Limits
     stopping: StopSignal
@@ -171,10 +172,7 @@ async def respond_problem(
     headers: Headers = (),
     **members: Any,
 ) -> None:
-    """Send an RFC 9457 problem response. *members* are extension members; None is omitted.
-
-    *instance* is the request id; if it is missing, one is generated and sent as ``X-Request-Id``.
-    """
+    """Send an RFC 9457 problem response; *instance*, the request id, is generated if missing."""
     if instance is None:
         instance = secrets.token_hex(8)
         headers = [*headers, (b"x-request-id", instance.encode())]
@@ -183,6 +181,7 @@ async def respond_problem(
 
 
 def problem_document(status: int, title: str, detail: str, **members: Any) -> dict[str, Any]:
+    """Build the JSON body of an RFC 9457 error response."""
     document: dict[str, Any] = {
         "type": "about:blank",
         "title": title,

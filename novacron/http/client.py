@@ -1,6 +1,6 @@
-"""The HTTP client for downloads and deliveries: httpcore on Trio. Import it in a worker thread.
+"""The HTTP client, on httpcore (httpx cannot check a peer's address). Import it in a thread.
 
-httpx has no hook for checking the peer's address. Network failures are raised as OSError.
+Network failures are raised as OSError.
 """
 
 from __future__ import annotations
@@ -21,13 +21,12 @@ logging.getLogger("httpcore").setLevel(logging.WARNING)
 
 
 class _Reader(httpcore.AsyncNetworkStream):
-    """Reads one response in large pieces, and recognises other protocols."""
-
     def __init__(self, stream: httpcore.AsyncNetworkStream) -> None:
         self._stream, self._expected = stream, b"HTTP/"
         self.write, self.aclose = stream.write, stream.aclose  # type: ignore[method-assign]
 
     async def read(self, max_bytes: int, timeout: float | None = None) -> bytes:  # noqa: ASYNC109
+        """Read the response in large pieces; raise OSError if it is not HTTP."""
         data = await self._stream.read(MIB)
         if data and (tls := self._stream.get_extra_info("ssl_object")):
             # Trio returns one TLS record per call, which is slow.
