@@ -70,6 +70,7 @@ class PageStream:
         self._images.read_pages = pages
 
     def counts(self) -> PageCounts:
+        """Return the migration's current page and byte counters."""
         return struct_to_record(PageCounts, self._counts)
 
     def send(self, source: int, wire: int, budget: int, limit: int) -> None:

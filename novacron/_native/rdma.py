@@ -34,8 +34,6 @@ class Peer(Record):
 
 
 class Device:
-    """An open RDMA device and port."""
-
     def __init__(self, loaded: Native, pointer: Pointer) -> None:
         self._native = loaded
         self._pointer = pointer
@@ -108,6 +106,7 @@ class Channel:
 
     @property
     def _pointer(self) -> Pointer:
+        """The C channel; raises NativeInvalidError if it is closed or detached."""
         if self._open_pointer is None:
             raise NativeInvalidError("the RDMA channel is closed or detached")
         return self._open_pointer

@@ -33,11 +33,7 @@ KEEPALIVE_SECONDS = 20
 
 
 class Connection:
-    """One accepted connection; :meth:`run` returns when it is closed.
-
-    The client's certificate (DER) is in ``scope["state"]["client_certificate"]`` of each of its
-    requests.
-    """
+    """One accepted connection. Requests find the client's DER certificate in their scope's state."""
 
     def __init__(
         self, app: AsgiApp, server: Server, socket: trio.SocketStream, tls: ssl.SSLContext | None
@@ -67,6 +63,7 @@ class Connection:
         """Whether the TLS handshake is done; before that, a stop has no request to wait for."""
 
     async def run(self) -> None:
+        """Serve HTTP requests on this connection until it closes."""
         state: dict[str, Any] = {"stopping": self._server.stopping, "hand_over": self.hand_over}
         try:
             raw = self._socket.socket
@@ -126,10 +123,8 @@ class Connection:
         self._http2 = Http2Connection(self._app, self._server, self._stream, scope)
         await self._http2.run(PREFACE.partition(b"SM")[0] + self._http.trailing_data[0])
 
-    # --- Requests -------------------------------------------------------------------------------
-
     async def _next_request(self) -> h11.Request | None:
-        """Read a request head under one deadline, against slow clients; None if absent or invalid."""
+        """Read a request head within the head timeout; return None if it is absent or invalid."""
         event: Any = None
         if self._server.stopping.begun:
             return None
@@ -224,8 +219,6 @@ class Connection:
     async def _read(self) -> bytes:
         return bytes(await self._stream.receive_some(READ_BYTES))
 
-    # --- Responses -----------------------------------------------------------------------------
-
     async def _send(self, message: Message) -> None:
         if message["type"] == "http.response.start":
             if message["status"] == HTTPStatus.SWITCHING_PROTOCOLS:
@@ -279,8 +272,6 @@ class Connection:
                 self._disconnected = True
         if scope.cancelled_caught:
             self.abort()
-
-    # --- Beginning and end ----------------------------------------------------------------------
 
     async def _handshake(self, state: dict[str, Any]) -> bool:
         assert isinstance(self._stream, trio.SSLStream)

@@ -63,6 +63,7 @@ class _Stream:
         self._has_trailers = False
 
     def abandon(self) -> None:
+        """Mark the stream's client as disconnected, and wake the tasks that wait on it."""
         self.disconnected = True
         self.client_scope.cancel()
         self.arrived.unpark_all()
@@ -77,6 +78,7 @@ class _Stream:
         return body
 
     async def receive(self) -> Message:
+        """Return the next ASGI message: more of the request body, or a disconnect."""
         while not self.disconnected:
             if self.body or (self.request_complete and not self._read):
                 self._read = self.request_complete
@@ -201,7 +203,7 @@ class Http2Connection:
         }
         self.h2.local_settings = Settings(client=False, initial_values=announced)
         self.h2.initiate_connection()
-        # h2 would end all streams for one too many; _open_stream refuses only that one.
+        # h2 would end all streams for one too many; _accept_request_stream refuses only that one.
         self.h2.local_settings = Settings(client=False, initial_values=held)
         self.h2.increment_flow_control_window(WINDOW_BYTES - self.h2.inbound_flow_control_window)
         self.flush()
@@ -212,8 +214,6 @@ class Http2Connection:
         self._unsent += GoAwayFrame(0, self._last_stream_id, code, why).serialize()
         self._closing = True
         self._writer.unpark_all()
-
-    # --- Receiving ------------------------------------------------------------------------------
 
     def _process_data(self, data: bytes, nursery: trio.Nursery) -> bool:
         """Process received HTTP/2 data; return whether the connection stays open."""
@@ -322,13 +322,12 @@ class Http2Connection:
             "state": {**self._scope["state"], "wanted": stream.client_scope},
         }
 
-    # --- Sending --------------------------------------------------------------------------------
-
     @property
     def full(self) -> bool:
         return len(self._unsent) > MAX_UNSENT_BYTES
 
     def flush(self) -> None:
+        """Queue h2's pending frames for the writer task."""
         if data := self.h2.data_to_send():
             self._unsent += data
             if self._writer:

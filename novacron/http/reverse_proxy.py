@@ -20,12 +20,7 @@ MAX_HOPS = 16
 
 
 class ReverseProxy:
-    """The proxies in front of one listener.
-
-    Args:
-      trusted: Addresses and CIDR ranges whose forwarded headers count.
-      path_prefix: The path below which the proxy serves the listener; may be empty.
-    """
+    """The proxies in front of one listener: their *trusted* addresses or CIDRs, and path prefix."""
 
     def __init__(self, trusted: Iterable[str], path_prefix: str) -> None:
         self._trusted = [ip_network(entry) for entry in trusted]

@@ -69,11 +69,11 @@ class WebSocket:
         self._sent = 0
         self._too_slow = False
         self.wait_for_slow = True
-        """Whether to wait for a slow reader instead of disconnecting. Set it before :meth:`accept`.
-        """
+        """Whether to wait for a slow reader instead of disconnecting; set before accepting."""
 
     @property
     def accepted(self) -> bool:
+        """Whether the WebSocket handshake has completed."""
         return self._connection is not None
 
     async def accept(self) -> None:
@@ -325,6 +325,7 @@ class _UpgradedStream(trio.abc.Stream):
             self._socket.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, MAX_PAYLOAD_BYTES)
 
     def abort(self) -> None:
+        """Close the socket immediately."""
         self._socket.close()
 
 
