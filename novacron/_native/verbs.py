@@ -39,9 +39,8 @@ def devices(library: str | None = None) -> tuple[RdmaDevice, ...]:
 
     *library* is a file or soname to load instead of ``libibverbs.so.1``.
 
-    Raises:
-      NativeUnavailableError: the C extension, libibverbs, kernel support or a device is missing.
-      NativeDeniedError: permission was denied.
+    Raises NativeDeniedError, or NativeUnavailableError if the C extension, libibverbs, kernel
+    support or a device is missing.
     """
     loaded = native()
     handle = loaded.ffi.new("struct nc_verbs **")
