@@ -114,12 +114,8 @@ def operation(
     """Declare a method of a :class:`Group` as the handler of the operation *name*.
 
     The annotation of its parameter ``request`` names the request's record, and its docstring is the
-    public description.
-
-    Args:
-      route: Method and path, such as ``POST /vms/{vm}/start``.
-      action: The access rule that authorises the call; defaults to *name*.
-      fields: Further fields of :class:`Operation`, such as ``answer``.
+    public description. *route* is like ``POST /vms/{vm}/start``; *action* is the access rule, by
+    default *name*; *fields* are further fields of :class:`Operation`, such as ``answer``.
     """
 
     def declare(handler: _Method) -> _Method:
