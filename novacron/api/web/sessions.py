@@ -1,7 +1,6 @@
-"""Browser sessions: a cookie that stands in for an API token.
+"""Browser sessions: a cookie that stands in for an API token, revalidated on every call.
 
-Browsers send cookies to every port of a host, also those forwarded to guests. So the cookie is
-random, bound to one address and short-lived. The gate revalidates its token on every call.
+Cookies go to all ports of a host, even guests', so each is random, short-lived and address-bound.
 """
 
 from __future__ import annotations
@@ -29,8 +28,7 @@ MAX_SESSIONS = 8192
 class _Login(Record):
     authorization: bytes
     origin: str
-    """Origin of the page that logged in. No other origin can log in: a cross-origin
-    ``Authorization`` header needs a CORS preflight, and the node allows none."""
+    """Origin of the login page: a cross-origin login needs a CORS preflight, which is refused."""
 
 
 class Sessions:

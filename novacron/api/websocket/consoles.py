@@ -13,8 +13,6 @@ MAX_BUFFER_BYTES = 256 * 1024
 
 
 class Consoles:
-    """The serial consoles that have clients attached, by VM id."""
-
     def __init__(self) -> None:
         self._open: dict[str, _SharedConnection] = {}
         self._opening = trio.Lock()
@@ -93,6 +91,7 @@ class Console(trio.abc.Stream):
         await self._line.guest.wait_send_all_might_not_block()
 
     async def aclose(self) -> None:
+        """Detach this client; the last one also closes the connection to the console."""
         self._line.views.discard(self)
         if not self._line.views:
             self._leave()

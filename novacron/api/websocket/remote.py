@@ -60,8 +60,6 @@ class Frames:
 
 
 class RemoteStream:
-    """A forwarded client stream on the VM's node, with the WebSocket interface."""
-
     def __init__(self, stream: trio.abc.HalfCloseableStream) -> None:
         self._frames = Frames(stream)
         self.accepted = False

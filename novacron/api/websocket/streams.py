@@ -1,7 +1,6 @@
 """The table and handlers of the WebSocket streams for VMs, images and events.
 
-Binary messages carry data. Text messages are JSON: ``{"end": true}`` marks the end of one side's
-data; ``{"task": …}`` and ``{"error": …}`` are responses.
+Data is binary. Text is JSON: ``{"end": true}`` ends a side's data; ``task`` and ``error`` respond.
 """
 
 from __future__ import annotations
