@@ -33,7 +33,7 @@ KEEPALIVE_SECONDS = 20
 
 
 class Connection:
-    """One accepted connection. Requests find the client's DER certificate in their scope's state."""
+    """One accepted connection. A client's DER is in ``scope["state"]["client_certificate"]``."""
 
     def __init__(
         self, app: AsgiApp, server: Server, socket: trio.SocketStream, tls: ssl.SSLContext | None
@@ -124,7 +124,7 @@ class Connection:
         await self._http2.run(PREFACE.partition(b"SM")[0] + self._http.trailing_data[0])
 
     async def _next_request(self) -> h11.Request | None:
-        """Read a request head within the head timeout; return None if it is absent or invalid."""
+        """Read a request head under one deadline (against slow clients); None if absent or bad."""
         event: Any = None
         if self._server.stopping.begun:
             return None
