@@ -69,6 +69,7 @@ class Key:
 
     @property
     def default(self) -> Any:
+        """The key's default value in the schema."""
         return self.field.get_default(call_default_factory=True)
 
 
