@@ -55,8 +55,7 @@ TOKEN_RECHECK_SECONDS = 5.0
 
 
 Handler = Callable[["Caller", Any, Any], Awaitable[None]]
-"""Takes the caller, the request record and a stream that is not yet accepted. An error raised
-before ``accept`` becomes a normal error response."""
+"""Takes caller, request and a stream; an error before ``accept`` is a normal error response."""
 
 
 class StreamOperation(Record):
