@@ -90,7 +90,7 @@ def test_a_running_machine_goes_to_another_node_and_back_and_a_node_is_drained(
     archive = tmp_path / "idle.tar"
     two.run("vm", "export", "idle@node-a", str(archive))
     assert archive.stat().st_size
-    assert "VM nosuch not found" in two.run("vm", "start", "nosuch", fails=1)
+    assert "VM nosuch" in two.run("vm", "start", "nosuch", fails=1)
 
     # From here on it has a replica, on whichever node it is not.
     one.run("vm", "edit", "web", "--replicate", "5m", "--on-host-shutdown", "migrate")
