@@ -172,7 +172,7 @@ def test_analyze_without_any_boot_says_so(tmp_path: Path) -> None:
     done = look_here("--analyze", "blame", "--data-dir", str(tmp_path / "data"))
 
     assert done.returncode == 1
-    assert "boot the node first" in done.stderr.lower()
+    assert "boot once" in done.stderr.lower()
     assert not (tmp_path / "data").exists()
 
 
