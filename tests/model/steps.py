@@ -374,7 +374,7 @@ class Steps:
         for node, name in list(self.model.images):
             # A shared image goes from both nodes at once.
             if (node, name) in self.model.images:
-                self._perform([DeleteImage(node, name, all_uses=True)])
+                self._perform([DeleteImage(node, name, everywhere=True)])
         mounts = self._cluster.mounts
         left = [
             path for node in NODES for pool in POOLS for path in _files(mounts.storage(node, pool))
