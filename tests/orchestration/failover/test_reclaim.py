@@ -28,9 +28,9 @@ class Node:
     def ids(self):
         return self.vms
 
-    marked = ids
+    marked_ids = ids
 
-    def runs(self, id):
+    def is_running(self, id):
         return self.running
 
     async def drop(self, id):
