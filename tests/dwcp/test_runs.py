@@ -65,7 +65,7 @@ def test_whatever_unpacks_packs_to_the_same_bytes(packed: bytes, chunks: int) ->
     [
         (b"\x00\x00", "empty"),
         (b"\x00\x01\x00\x01", "adjacent"),
-        (b"\x05\x06", "of 10"),
+        (b"\x05\x06", "only 10"),
         (b"\x00", "truncated"),
         (b"\x80", "truncated"),
         (b"\x80\x00\x01", "non-canonical"),

@@ -50,7 +50,7 @@ def test_training_learns_repeats_itself_and_never_sees_the_last_fifth():
 
 
 @pytest.mark.parametrize(
-    ("series", "words"), [([], "there are 0"), ([[1] * 50], "are 50"), ([[-1] * 300], "negative")]
+    ("series", "words"), [([], "found 0"), ([[1] * 50], "found 50"), ([[-1] * 300], "negative")]
 )
 def test_training_says_what_its_samples_lack(series, words):
     with pytest.raises(ValueError, match=words):
@@ -64,7 +64,7 @@ def test_training_says_what_its_samples_lack(series, words):
         (lambda arrays: arrays.update(gates=numpy.zeros(3)), "shape"),
         (lambda arrays: arrays["heads"].fill(numpy.nan), "invalid weights"),
         (lambda arrays: arrays["head_bias"].fill(500), "far from"),
-        (lambda arrays: arrays["head_bias"].fill(0), "no band"),
+        (lambda arrays: arrays["head_bias"].fill(0), "quantile"),
     ],
 )
 def test_damaged_weights_are_refused(damage, words):
