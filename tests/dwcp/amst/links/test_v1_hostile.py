@@ -63,7 +63,7 @@ async def test_damaged_content_ends_the_link_and_is_not_written() -> None:
         data = bytearray(b"x" * CHUNK)
         payload = bytes(data) + wire.content_checksum(b"y" * CHUNK)
         await peer.notify(FrameType.DATA, payload, object=1, raw_size=CHUNK)
-        await ends(link, "damaged")
+        await ends(link, "corrupted")
         with pytest.raises(LinkLostError):
             await moving.wait()
         assert not any(target)
