@@ -194,7 +194,7 @@ class TaskProgress(Response):
 
     done: int
     total: int = Field(description="0 if unknown.")
-    unit: str = Field(description="bytes, steps or empty.")
+    unit: str = Field(description="bytes, steps, VMs or empty.")
     text: str = Field(description="The task's current step.")
     per_second: float = Field(description="Units per second; 0 if unknown.")
     seconds_left: float | None = Field(description="Estimated time remaining; null if unknown.")
